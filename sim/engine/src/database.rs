@@ -479,4 +479,9 @@ pub trait Database: Clone {
 
     /// The footprint recorded since [`begin_footprint`](Self::begin_footprint).
     fn footprint(&self) -> Footprint;
+
+    /// The same in place of `footprint`, whose memory a server may use again.
+    fn footprint_into(&self, footprint: &mut Footprint) {
+        *footprint = self.footprint();
+    }
 }

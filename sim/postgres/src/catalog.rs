@@ -405,6 +405,7 @@ impl catalog::Catalog for Schema {
 
 impl Catalog {
     /// The schema that a session sees, and a stamp that names its content.
+    #[inline]
     pub(crate) fn view(&self, session: Option<SessionId>) -> (&Rc<Schema>, u64) {
         if !self.overlays.is_empty()
             && let Some(overlay) = session.and_then(|s| self.overlays.get(&s))
@@ -457,8 +458,9 @@ impl Catalog {
     }
 
     /// Whether the open transaction of a session has changed the schema.
+    #[inline]
     pub(crate) fn has_edits(&self, session: SessionId) -> bool {
-        self.overlays.contains_key(&session)
+        !self.overlays.is_empty() && self.overlays.contains_key(&session)
     }
 
     /// What the open transaction of one session has done belongs to another from now on.

@@ -54,7 +54,7 @@ impl Store {
 
     /// After a request was carried out as far as `progress` says. Who `only_asks` whether there is a row
     /// does not look at it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn end_looking(&mut self, progress: &Progress, only_asks: bool) {
         if !self.watches_clock() {
             return;

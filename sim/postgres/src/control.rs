@@ -82,10 +82,14 @@ fn warn(reply: Reply, message: &str) -> Reply {
 static BEGIN: LazyLock<Arc<str>> = LazyLock::new(|| "BEGIN".into());
 static COMMIT: LazyLock<Arc<str>> = LazyLock::new(|| "COMMIT".into());
 
+#[inline]
 fn tagged(tag: &Arc<str>) -> Reply {
     Reply {
+        columns: Arc::default(),
+        rows: Arc::default(),
+        affected: 0,
         tag: Arc::clone(tag),
-        ..Reply::default()
+        notices: Arc::default(),
     }
 }
 
@@ -379,6 +383,7 @@ impl Postgres {
         Ok(Reply::tag(tag))
     }
 
+    #[inline]
     fn block_and_modes(&self, session: SessionId) -> (Block, Modes) {
         let state = self.store.session(session);
         let modes = state
@@ -388,6 +393,7 @@ impl Postgres {
     }
 
     /// `AND CHAIN`: a new transaction like the old one.
+    #[inline]
     fn chain(&mut self, session: SessionId, modes: Option<Modes>, attempt: &mut Attempt) {
         let Some(modes) = modes else { return };
         self.open_transaction(session, attempt);
@@ -458,6 +464,9 @@ impl Postgres {
 
     /// Applies the characteristics that a statement names to the open transaction.
     fn set_modes(&mut self, session: SessionId, asked: Asked) -> Result<(), DbError> {
+        if asked == Asked::default() {
+            return Ok(());
+        }
         let state = self.store.session_mut(session);
         let in_savepoint = !state.savepoints.is_empty();
         let Some(transaction) = &mut state.transaction else {

@@ -10,6 +10,7 @@ use rowlock_model::{
 use rustc_hash::FxHashMap;
 
 use super::lock::{Deadlock, DeadlockCheck};
+use super::replies::Replies;
 use super::session::{Block, Flight, SessionState, Waiting};
 use super::settings::{SettingStack, Settings};
 use super::statement::{Attempt, Halt, Parsed};
@@ -45,12 +46,10 @@ pub struct Postgres {
     shows_sessions: bool,
     /// Whoever sends the statement only asks whether there is a row.
     pub(super) only_asks: bool,
-    /// Replies that are given by number: those without columns, rows or notices.
-    plain: Vec<Reply>,
+    replies: Replies,
+    /// That of the last request, for its memory.
+    spare: Option<Box<Attempt>>,
 }
-
-/// More replies than this are not numbered.
-const MOST_PLAIN: usize = 32;
 
 /// When the deadlock check of a waiting session is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,10 +72,10 @@ impl Default for Postgres {
 }
 
 /// A request being carried out.
-struct Work {
-    request: Request,
+struct Work<'a> {
+    request: &'a Request,
     replies: Vec<Reply>,
-    attempt: Attempt,
+    attempt: &'a mut Attempt,
 }
 
 impl Postgres {
@@ -93,22 +92,9 @@ impl Postgres {
             keeps_notices: false,
             shows_sessions: false,
             only_asks: false,
-            plain: Vec::new(),
+            replies: Replies::default(),
+            spare: None,
         }
-    }
-
-    /// The number of a reply that has nothing but its tag and how many rows it affected.
-    fn number_of(&mut self, reply: &Reply) -> Option<u32> {
-        if !reply.columns.is_empty() || !reply.rows.is_empty() || !reply.notices.is_empty() {
-            return None;
-        }
-        let same = |known: &Reply| known.affected == reply.affected && known.tag == reply.tag;
-        let known = self.plain.iter().position(same);
-        if known.is_none() && self.plain.len() < MOST_PLAIN {
-            self.plain.push(reply.clone());
-            return Some(self.plain.len() as u32 - 1);
-        }
-        known.map(|at| at as u32)
     }
 
     /// Keeps notices and notifications from now on, for [`take_notices`](Self::take_notices) and
@@ -134,6 +120,7 @@ impl Postgres {
     }
 
     /// Sends notifications to those who listen and can hear them.
+    #[inline(never)]
     fn deliver(&mut self) {
         for (session, message) in self.store.hear() {
             if self.keeps_notices {
@@ -143,6 +130,7 @@ impl Postgres {
     }
 
     /// Sends notices to a session's client.
+    #[inline(always)]
     pub(super) fn tell(&mut self, session: SessionId, notices: &[Notice]) {
         if self.keeps_notices && !notices.is_empty() {
             let outbox = self.outbox.entry(session).or_default();
@@ -190,6 +178,7 @@ impl Postgres {
     }
 
     /// Notes what a text may show to whoever runs it.
+    #[inline(never)]
     fn look_at_text(&mut self, sql: &str) {
         let sql = sql.to_ascii_lowercase();
         self.shows_sessions |= shows_sessions(&sql);
@@ -210,42 +199,48 @@ impl Postgres {
         script
     }
 
-    fn work(&mut self, session: SessionId, work: &mut Work) -> Progress {
+    #[inline(always)]
+    fn work(&mut self, session: SessionId, work: &mut Work<'_>) -> Progress {
         if !work.attempt.fresh {
             // Others have seen its transaction, which may end now: see `Store::leave_instant`.
             self.store.now_micros();
         }
-        let result = self.run_request(session, work);
-        let progress = match result {
-            Ok(answer) => Progress::Done(answer),
-            Err(waiting) => {
-                let pauses = matches!(waiting, Waiting::Pause(_));
-                let since_micros = self.store.now_micros();
-                self.store.snapshot_persists();
-                let attempt = &mut work.attempt;
-                let flight = Flight {
-                    request: work.request.clone(),
-                    replies: std::mem::take(&mut work.replies),
-                    run: std::mem::replace(&mut attempt.run, Run::new(session)),
-                    waiting,
-                    since_micros,
-                    start_micros: attempt.start_micros,
-                    stamp: attempt.stamp,
-                    told: attempt.told,
-                    opened: std::mem::take(&mut attempt.opened),
-                };
-                self.store.set_flight(session, Some(Rc::new(flight)));
-                return match pauses {
-                    true => Progress::Pauses,
-                    false => Progress::Waits,
-                };
+        match self.run_request(session, work) {
+            Ok(answer) => {
+                self.rest(session);
+                Progress::Done(answer)
             }
+            Err(waiting) => self.suspend(session, work, waiting),
+        }
+    }
+
+    /// A request cannot go on: its session keeps how far it has got.
+    #[inline(never)]
+    fn suspend(&mut self, session: SessionId, work: &mut Work<'_>, waiting: Waiting) -> Progress {
+        let pauses = matches!(waiting, Waiting::Pause(_));
+        let since_micros = self.store.now_micros();
+        self.store.snapshot_persists();
+        let attempt = &mut work.attempt;
+        let flight = Flight {
+            request: work.request.clone(),
+            replies: std::mem::take(&mut work.replies),
+            run: std::mem::replace(&mut attempt.run, Run::new(session)),
+            waiting,
+            since_micros,
+            start_micros: attempt.start_micros,
+            stamp: attempt.stamp,
+            told: attempt.told,
+            opened: std::mem::take(&mut attempt.opened),
         };
-        self.rest(session);
-        progress
+        self.store.set_flight(session, Some(Rc::new(flight)));
+        match pauses {
+            true => Progress::Pauses,
+            false => Progress::Waits,
+        }
     }
 
     /// A request has ended: the session is idle from now on.
+    #[inline(always)]
     fn rest(&mut self, session: SessionId) {
         if self.store.has_viewers() {
             let now = self.store.now_unrecorded();
@@ -270,7 +265,8 @@ impl Postgres {
         }
     }
 
-    fn run_request(&mut self, session: SessionId, work: &mut Work) -> Result<Answer, Waiting> {
+    #[inline(always)]
+    fn run_request(&mut self, session: SessionId, work: &mut Work<'_>) -> Result<Answer, Waiting> {
         let Work {
             request,
             replies,
@@ -282,6 +278,7 @@ impl Postgres {
         }
     }
 
+    #[inline(always)]
     fn run_exec(
         &mut self,
         session: SessionId,
@@ -308,6 +305,7 @@ impl Postgres {
     }
 
     /// After a statement: an error undoes what it must.
+    #[inline(always)]
     fn settled(
         &mut self,
         session: SessionId,
@@ -327,6 +325,7 @@ impl Postgres {
         result
     }
 
+    #[inline(never)]
     fn run_batch(
         &mut self,
         session: SessionId,
@@ -366,7 +365,7 @@ impl Postgres {
                 }
             }
             // Statements of one message have one `statement_timestamp()`.
-            *attempt = Attempt::first(session, attempt.start_micros);
+            attempt.reset(session, attempt.start_micros);
         }
         self.leave_implicit(session);
         let replies = std::mem::take(replies);
@@ -437,9 +436,9 @@ impl Postgres {
         let mut run = flight.run;
         run.rewind();
         let mut work = Work {
-            request: flight.request,
+            request: &flight.request,
             replies: flight.replies,
-            attempt: Attempt {
+            attempt: &mut Attempt {
                 run,
                 fresh: false,
                 slept: matches!(flight.waiting, Waiting::Sleep(_)),
@@ -664,27 +663,35 @@ impl Database for Postgres {
             activity.query_micros = now;
             activity.change_micros = now;
         }
+        let mut attempt = self
+            .spare
+            .take()
+            .unwrap_or_else(|| Box::new(Attempt::first(session, now)));
+        attempt.reset(session, now);
         let mut work = Work {
-            request: request.clone(),
+            request,
             replies: Vec::new(),
-            attempt: Attempt::first(session, now),
+            attempt: &mut attempt,
         };
         let progress = self.work(session, &mut work);
+        self.spare = Some(attempt);
         self.store.end_looking(&progress, self.only_asks);
         progress
     }
 
     fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
         let progress = self.submit(session, request);
-        let number = match &progress {
-            Progress::Done(Answer::Exec(Ok(reply))) => self.number_of(reply),
-            _ => None,
-        };
-        number.map_or(Submitted::Other(progress), Submitted::Known)
+        if let (Request::Exec(statement, _), Progress::Done(Answer::Exec(Ok(reply)))) =
+            (request, &progress)
+            && let Some(number) = self.replies.number(*statement, reply)
+        {
+            return Submitted::Known(number);
+        }
+        Submitted::Other(progress)
     }
 
     fn known_answer(&self, number: u32) -> Answer {
-        Answer::Exec(Ok(self.plain[number as usize].clone()))
+        Answer::Exec(Ok(self.replies.get(number).clone()))
     }
 
     fn internal(&mut self, event: Internal) -> Progress {
@@ -737,10 +744,12 @@ impl Database for Postgres {
         self.store.end(session, errors::terminated());
     }
 
+    #[inline]
     fn is_busy(&self, session: SessionId) -> bool {
         self.store.session(session).flight.is_some()
     }
 
+    #[inline]
     fn is_gone(&self, session: SessionId) -> bool {
         let state = self.store.session(session);
         state.gone.is_some() && state.flight.is_none()
@@ -794,6 +803,7 @@ impl Database for Postgres {
         self.sessions().filter_map(pause).collect()
     }
 
+    #[inline]
     fn now_micros(&self) -> i64 {
         self.store.now_unrecorded()
     }
@@ -853,14 +863,17 @@ impl Database for Postgres {
         self.store.world.show_clock();
     }
 
+    #[inline]
     fn hides_clock(&self) -> bool {
         self.store.world.hides_clock()
     }
 
+    #[inline]
     fn committed_version(&self) -> u64 {
         self.store.committed_version()
     }
 
+    #[inline]
     fn mark(&self) -> Mark {
         self.store.mark()
     }
@@ -886,6 +899,7 @@ impl Database for Postgres {
         self.shows_sessions
     }
 
+    #[inline]
     fn rules_version(&self) -> u64 {
         let world = &self.store.world;
         let seen = 2 * world.orders_seen() as u64 + u64::from(world.is_clock_seen());
@@ -914,6 +928,10 @@ impl Database for Postgres {
 
     fn footprint(&self) -> Footprint {
         self.store.footprint()
+    }
+
+    fn footprint_into(&self, footprint: &mut Footprint) {
+        self.store.world.footprint.footprint_into(footprint);
     }
 }
 

@@ -25,7 +25,7 @@ pub struct Heap {
     /// Its versions.
     pub items: Vec<VersionId>,
     /// Its indexes.
-    pub indexes: Vec<RelId>,
+    pub indexes: SmallVec<[RelId; 4]>,
     /// How far it is filled.
     pub filled: Filled,
 }
@@ -168,7 +168,7 @@ impl Store {
             Object::Heap(Heap {
                 rel,
                 items: Vec::new(),
-                indexes: Vec::new(),
+                indexes: SmallVec::new(),
                 filled: Filled::default(),
             }),
         );
@@ -215,17 +215,19 @@ impl Store {
         }
     }
 
+    #[inline(always)]
     pub(super) fn heap_slot(&self, rel: RelId) -> Slot {
         match self.world.find(Key::Heap(rel)) {
             Some(slot) => slot,
-            None => panic!("{rel:?} has no heap"),
+            None => Key::Heap(rel).is_missing(),
         }
     }
 
+    #[inline(always)]
     pub(super) fn heap(&self, rel: RelId) -> &Heap {
         match self.world.read(self.heap_slot(rel)) {
             Object::Heap(heap) => heap,
-            other => panic!("{rel:?} is not a table but {other:?}"),
+            other => other.is_not("a table"),
         }
     }
 
@@ -233,7 +235,7 @@ impl Store {
         let slot = self.heap_slot(rel);
         match self.world.write(slot) {
             Object::Heap(heap) => heap,
-            other => panic!("{rel:?} is not a table but {other:?}"),
+            other => other.is_not("a table"),
         }
     }
 
@@ -292,6 +294,7 @@ impl Store {
     }
 
     /// Whether a version is visible under a snapshot of `session`.
+    #[inline]
     pub fn visible(&self, session: SessionId, snapshot: &Snapshot, version: VersionId) -> bool {
         let version = self.version(version);
         let born = match version.birth {
@@ -440,11 +443,11 @@ impl Store {
     /// points to its successor.
     pub(super) fn remove_version(&mut self, id: VersionId) {
         let version = self.version(id);
-        let (rel, position) = (version.table, version.position);
+        let rel = version.table;
         let (prev, next, death) = (version.prev, version.next, version.death);
         // Others may hold locks on a version whose maker rolls back, or replaced it itself.
-        for holder in version.holders.clone() {
-            self.forget_touched(holder.owner.session, id);
+        for at in 0..version.holders.len() {
+            self.forget_touched(self.version(id).holders[at].owner.session, id);
         }
         if let Some(next) = next {
             self.version_mut(next).prev = prev;
@@ -457,11 +460,10 @@ impl Store {
             }
         }
         self.forget_awaited(id);
-        let rank = self.heap(rel).rank(&self.world, position);
         let heap = self.heap_mut(rel);
-        let removed = heap.items.remove(rank);
-        debug_assert_eq!(removed, id);
-        for at in 0..self.heap(rel).indexes.len() {
+        let rank = heap.items.iter().position(|item| *item == id);
+        heap.items.remove(rank.expect("a version is in its heap"));
+        for at in 0..heap.indexes.len() {
             let index = self.heap(rel).indexes[at];
             self.remove_entry(index, id);
         }

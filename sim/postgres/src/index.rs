@@ -55,20 +55,31 @@ pub struct Index {
 
 impl Index {
     /// Compares two keys, or a key and a prefix of one, as this index orders them.
+    #[inline]
     pub fn compare(&self, a: &[Value], b: &[Value]) -> Ordering {
         compare_keys(a, b, &self.shape.order)
     }
 
     /// The ranks of the entries whose key starts with `prefix`.
     pub(crate) fn span(&self, prefix: &[Value]) -> Range<usize> {
+        // Most keys are one number: that is found out once, not at each comparison.
+        if let ([Value::Int(wanted)], [(false, _)]) = (prefix, &*self.shape.order) {
+            return self.span_by(|key| match key {
+                [Value::Int(key)] => key.cmp(wanted),
+                _ => self.compare(key, prefix),
+            });
+        }
+        self.span_by(|key| self.compare(key, prefix))
+    }
+
+    #[inline]
+    fn span_by(&self, compare: impl Fn(&[Value]) -> Ordering) -> Range<usize> {
         let from = self
             .entries
-            .partition_point(|entry| self.compare(&entry.key, prefix).is_lt());
+            .partition_point(|entry| compare(&entry.key).is_lt());
         // They are few, and whoever asks looks at each of them.
-        let equal = self.entries[from..]
-            .iter()
-            .take_while(|entry| self.compare(&entry.key, prefix).is_eq());
-        from..from + equal.count()
+        let rest = self.entries[from..].iter();
+        from..from + rest.take_while(|entry| compare(&entry.key).is_eq()).count()
     }
 
     /// The entries whose key starts with `prefix`.
@@ -77,6 +88,7 @@ impl Index {
     }
 
     /// Whether an equal key would be refused.
+    #[inline]
     pub(super) fn forbids(&self, key: &[Value]) -> bool {
         let distinct = !self.shape.nulls_not_distinct && key.iter().any(Value::is_null);
         self.shape.unique && !distinct
@@ -209,17 +221,19 @@ impl Store {
         clippy::should_implement_trait,
         reason = "indexes of the store are not its items"
     )]
+    #[inline(always)]
     pub fn index(&self, rel: RelId) -> &Index {
         match self.world.read(self.index_slot(rel)) {
             Object::Index(index) => index,
-            other => panic!("{rel:?} is not an index but {other:?}"),
+            other => other.is_not("an index"),
         }
     }
 
+    #[inline(always)]
     fn index_slot(&self, rel: RelId) -> Slot {
         match self.world.find(ObjectKey::Index(rel)) {
             Some(slot) => slot,
-            None => panic!("{rel:?} has no index"),
+            None => ObjectKey::Index(rel).is_missing(),
         }
     }
 
@@ -227,7 +241,7 @@ impl Store {
         let slot = self.index_slot(rel);
         match self.world.write(slot) {
             Object::Index(index) => index,
-            other => panic!("{rel:?} is not an index but {other:?}"),
+            other => other.is_not("an index"),
         }
     }
 

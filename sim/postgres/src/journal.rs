@@ -15,7 +15,6 @@ use std::rc::Rc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
-use smallvec::SmallVec;
 
 use super::exec::FrameEnd;
 use super::lock::{LockMode, Tag};
@@ -86,7 +85,7 @@ pub enum Suspended {
 pub struct Run {
     /// The session that runs the statement.
     pub session: SessionId,
-    entries: SmallVec<[Entry; 4]>,
+    entries: Vec<Entry>,
     cursor: usize,
     suspended: Option<Suspended>,
     /// Scans of a SERIALIZABLE transaction that were noted, in all runs and in this one.
@@ -100,10 +99,11 @@ pub struct Run {
 
 impl Run {
     /// The journal of a statement that starts.
+    #[inline]
     pub fn new(session: SessionId) -> Run {
         Run {
             session,
-            entries: SmallVec::new(),
+            entries: Vec::new(),
             cursor: 0,
             suspended: None,
             scans: 0,
@@ -111,6 +111,25 @@ impl Run {
             blocks: 0,
             failed: None,
         }
+    }
+
+    /// Becomes the journal of a statement that starts, and keeps its memory.
+    #[inline]
+    pub(super) fn reset(&mut self, session: SessionId) {
+        let Run {
+            session: whose,
+            entries,
+            cursor,
+            suspended,
+            scans,
+            scan,
+            blocks,
+            failed,
+        } = self;
+        entries.clear();
+        (*whose, *cursor, *scans, *scan, *blocks) = (session, 0, 0, 0, 0);
+        *suspended = None;
+        *failed = None;
     }
 
     /// How many entries were passed or recorded in this run.
@@ -205,7 +224,7 @@ impl Run {
     }
 
     /// The recorded outcome of the primitive that runs now, if it ran before.
-    #[inline]
+    #[inline(always)]
     pub fn replay(&mut self) -> Option<Entry> {
         let entry = self.entries.get(self.cursor)?;
         self.cursor += 1;
@@ -216,12 +235,11 @@ impl Run {
     ///
     /// # Panics
     /// While the journal still has entries: the run does not do what the first one did.
-    #[inline]
+    #[inline(always)]
     pub fn record(&mut self, entry: Entry) {
         assert!(
             !self.is_replaying() && self.suspended.is_none(),
-            "the run differs from its journal: {entry:?} at {}",
-            self.cursor
+            "the run differs from its journal: {self:?}"
         );
         self.entries.push(entry);
         self.cursor += 1;
@@ -279,9 +297,9 @@ impl Run {
     }
 
     /// The position that the primitive running now left, if it is the one that waited.
-    #[inline]
+    #[inline(always)]
     pub(super) fn take_suspended(&mut self) -> Result<Option<Suspended>, Stop> {
-        if self.is_replaying() {
+        if self.is_replaying() || (self.suspended.is_none() && self.failed.is_none()) {
             return Ok(None);
         }
         let suspended = self.suspended.take();

@@ -24,6 +24,7 @@ mod parameters;
 mod pause;
 pub mod plan;
 mod prepared;
+mod replies;
 mod role;
 mod row_lock;
 mod row_order;

@@ -264,11 +264,13 @@ impl Store {
     }
 
     /// Whether anybody listens.
+    #[inline]
     pub(super) fn has_listeners(&self) -> bool {
         !self.server().listeners.is_empty()
     }
 
     /// A step of a session has ended: if it listens, others' messages depend on where it stands.
+    #[inline]
     pub(super) fn record_listening(&mut self, session: SessionId) {
         if self.session(session).notifying.listens {
             self.world.footprint.write(name::NOTIFICATIONS);

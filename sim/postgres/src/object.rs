@@ -12,6 +12,8 @@ use rowlock_engine::world::{self, Digest, World};
 
 /// One object.
 #[derive(Clone, Debug)]
+// A tag of its own is read in one instruction, and every look at an object reads it.
+#[repr(u8)]
 pub enum Object {
     /// What belongs to the server as a whole: its clock, recent commits.
     Server(Server),
@@ -33,6 +35,24 @@ pub enum Object {
     Sequence(RelId, i64, bool),
     /// What SERIALIZABLE transactions have read, and their conflicts.
     Ssi(Ssi),
+}
+
+impl Object {
+    /// Another kind of object was expected in its place.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn is_not(&self, expected: &str) -> ! {
+        panic!("{self:?} stands where {expected} should")
+    }
+}
+
+impl Key {
+    /// Something refers to an object that is not there.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn is_missing(self) -> ! {
+        panic!("there is no {self:?}")
+    }
 }
 
 /// What names an object.
@@ -85,7 +105,7 @@ impl world::Object for Object {
     type Key = Key;
     type Counters = Counters;
 
-    #[inline]
+    #[inline(always)]
     fn number_of(key: &Key) -> Option<usize> {
         /// Relations beyond this many are looked up by hash.
         const MOST_RELATIONS: usize = 1 << 12;

@@ -228,6 +228,7 @@ impl Store {
     }
 
     /// Where the transaction of a seat is.
+    #[cold]
     pub(super) fn seat_slot(&self, seat: SessionId) -> Slot {
         match self.world.find(Key::Xact(seat)) {
             Some(slot) => slot,

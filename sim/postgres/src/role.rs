@@ -44,11 +44,7 @@ impl Schema {
 impl Postgres {
     /// The role as which a session acts, unless it is a superuser.
     fn restricted_role(&self, session: SessionId) -> Option<Arc<str>> {
-        let settings = &self.store.session(session).settings;
-        if settings.is_plain() {
-            return None;
-        }
-        let role = settings.get().role()?;
+        let role = self.store.session(session).settings.get().role()?;
         let (schema, _) = self.store.catalog_unrecorded().view(Some(session));
         (!schema.is_superuser(&role)).then_some(role)
     }

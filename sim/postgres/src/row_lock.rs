@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use super::errors;
 use super::lock::{LockMode, LockScope, Request, Tag, WaitPolicy, deadlock_error};
 use super::object::name;
-use super::version::{Birth, Hold};
+use super::version::{Birth, Hold, Version};
 use super::{Entry, Holder, Object, Run, Snapshot, Stop, Store, Suspended, VersionId, Xid};
 use rowlock_engine::world::{Digest, World};
 
@@ -574,19 +574,22 @@ impl Store {
         }
     }
 
-    /// Records a hold of the session's innermost level in a version.
-    pub(super) fn hold(&mut self, session: SessionId, id: VersionId, hold: Hold) {
+    /// Records a hold of the session's innermost level in a version; gives that version.
+    pub(super) fn hold(&mut self, session: SessionId, id: VersionId, hold: Hold) -> &mut Version {
         let xid = self.ensure_xid(session);
         let owner = self.note_touched(session, id);
         self.note_xmax(id, xid, hold);
+        if self.world.footprint.is_on() {
+            let version = self.version(id);
+            let name = name::row_lock(version.table, version.position);
+            self.world.footprint.write(name);
+        }
         let version = self.version_mut(id);
         version.add_holder(Holder { owner, xid, hold });
-        let (rel, position) = (version.table, version.position);
-        if self.world.footprint.is_on() {
-            self.world.footprint.write(name::row_lock(rel, position));
-        }
+        version
     }
 
+    #[inline]
     pub(super) fn read_row_lock(&mut self, id: VersionId) {
         if self.world.footprint.is_on() && self.world.is_present(id) {
             let version = self.version(id);

@@ -7,9 +7,11 @@
 //! A setting that is not listed here is unknown, as on the server, or, where the server has it and
 //! the simulator cannot honour it, refused as not modelled.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
-use std::sync::{Arc, OnceLock};
+use std::rc::Rc;
+use std::sync::Arc;
 
 use rowlock_model::{DbError, Isolation};
 use smallvec::SmallVec;
@@ -426,20 +428,20 @@ fn print_milliseconds(ms: i64) -> Arc<str> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SettingStack {
     /// In force now.
-    current: Arc<Kept>,
+    current: Rc<Kept>,
     /// In force after a commit of everything so far.
-    lasting: Arc<Kept>,
+    lasting: Rc<Kept>,
     /// `(current, lasting)` at the start of the transaction and of each open subtransaction.
-    saved: SmallVec<[(Arc<Kept>, Arc<Kept>); 1]>,
+    saved: SmallVec<[(Rc<Kept>, Rc<Kept>); 1]>,
     /// What `RESET` goes back to.
-    start: Arc<Kept>,
+    start: Rc<Kept>,
 }
 
 /// Settings that hardly ever change, with their digest once somebody has asked for it.
 #[derive(Debug)]
 struct Kept {
     values: Settings,
-    digest: OnceLock<u128>,
+    digest: OnceCell<u128>,
     /// See [`SettingStack::is_plain`].
     is_plain: bool,
 }
@@ -449,7 +451,7 @@ impl Kept {
         Kept {
             is_plain: values.is_plain(),
             values,
-            digest: OnceLock::new(),
+            digest: OnceCell::new(),
         }
     }
 
@@ -468,10 +470,10 @@ impl Kept {
     }
 
     /// Changes the values.
-    fn change<R>(kept: &mut Arc<Kept>, change: impl FnOnce(&mut Settings) -> R) -> R {
-        let kept = Arc::make_mut(kept);
+    fn change<R>(kept: &mut Rc<Kept>, change: impl FnOnce(&mut Settings) -> R) -> R {
+        let kept = Rc::make_mut(kept);
         let result = change(&mut kept.values);
-        kept.digest = OnceLock::new();
+        kept.digest = OnceCell::new();
         kept.is_plain = kept.values.is_plain();
         result
     }
@@ -495,8 +497,8 @@ impl Hash for SettingStack {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // Mostly nothing was set, and all are alike.
         let start = self.start.digest();
-        let is_start = |kept: &Arc<Kept>| Arc::ptr_eq(kept, &self.start);
-        let is_saved = |(a, b): &(Arc<Kept>, Arc<Kept>)| is_start(a) && is_start(b);
+        let is_start = |kept: &Rc<Kept>| Rc::ptr_eq(kept, &self.start);
+        let is_saved = |(a, b): &(Rc<Kept>, Rc<Kept>)| is_start(a) && is_start(b);
         if is_start(&self.current) && is_start(&self.lasting) && self.saved.iter().all(is_saved) {
             state.write_u64(self.saved.len() as u64 * 2);
             state.write_u64(start as u64);
@@ -508,7 +510,7 @@ impl Hash for SettingStack {
                 .into_iter()
                 .chain(saved.clone())
         };
-        let differ = all().any(|kept| !Arc::ptr_eq(kept, &self.start) && kept.digest() != start);
+        let differ = all().any(|kept| !Rc::ptr_eq(kept, &self.start) && kept.digest() != start);
         state.write_u64(self.saved.len() as u64 * 2 + u64::from(differ));
         let others = all().filter(|_| differ).map(|kept| kept.digest());
         for digest in std::iter::once(start).chain(others) {
@@ -521,10 +523,10 @@ impl Hash for SettingStack {
 impl SettingStack {
     /// A new session's.
     pub(crate) fn new(settings: Settings) -> SettingStack {
-        let settings = Arc::new(Kept::new(settings));
+        let settings = Rc::new(Kept::new(settings));
         SettingStack {
-            current: Arc::clone(&settings),
-            lasting: Arc::clone(&settings),
+            current: Rc::clone(&settings),
+            lasting: Rc::clone(&settings),
             saved: SmallVec::new(),
             start: settings,
         }
@@ -566,7 +568,7 @@ impl SettingStack {
     /// # Errors
     /// 42704 for an unknown name.
     pub(crate) fn reset(&mut self, name: &str, local: bool) -> Result<(), DbError> {
-        let start = Arc::clone(&self.start);
+        let start = Rc::clone(&self.start);
         Kept::change(&mut self.current, |values| {
             values.reset(name, &start.values)
         })?;
@@ -586,14 +588,14 @@ impl SettingStack {
             for name in values.values.other.keys().filter(|name| name.contains('.')) {
                 fresh.other.entry(Arc::clone(name)).or_insert("".into());
             }
-            *values = Arc::new(Kept::new(fresh));
+            *values = Rc::new(Kept::new(fresh));
         }
     }
 
     /// A transaction or subtransaction begins.
     pub(crate) fn push(&mut self) {
         self.saved
-            .push((Arc::clone(&self.current), Arc::clone(&self.lasting)));
+            .push((Rc::clone(&self.current), Rc::clone(&self.lasting)));
     }
 
     /// The innermost subtransaction is released into its parent.
@@ -611,8 +613,8 @@ impl SettingStack {
     }
 
     /// A custom setting that was once set stays known, and empty, also if that is undone.
-    fn keep_names(&mut self, before: &Arc<Kept>) {
-        if Arc::ptr_eq(before, &self.current) {
+    fn keep_names(&mut self, before: &Rc<Kept>) {
+        if Rc::ptr_eq(before, &self.current) {
             return;
         }
         let custom = before.values.other.keys().filter(|name| name.contains('.'));
@@ -628,7 +630,10 @@ impl SettingStack {
     /// The transaction commits.
     pub(crate) fn commit(&mut self) {
         self.saved.clear();
-        let lasting = Arc::clone(&self.lasting);
+        if Rc::ptr_eq(&self.current, &self.lasting) {
+            return;
+        }
+        let lasting = Rc::clone(&self.lasting);
         let before = std::mem::replace(&mut self.current, lasting);
         self.keep_names(&before);
     }

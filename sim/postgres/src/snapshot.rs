@@ -64,6 +64,7 @@ impl Store {
 
     /// A statement is analysed under a snapshot of its own already: while it waits for the lock of
     /// its table, views show an `xmin`.
+    #[inline]
     pub(super) fn note_xmin(&mut self, session: SessionId) {
         if self.has_viewers() && self.xact(session).snapshots.is_empty() {
             self.xact_mut(session).xmin = Some(self.xid_bounds().0);
@@ -79,10 +80,12 @@ impl Store {
     }
 
     /// Lets go of all snapshots of a session; whether there were any. The caller settles commits.
+    #[inline]
     pub(super) fn forget_snapshots(&mut self, session: SessionId) -> bool {
         let xact = self.xact_mut(session);
         xact.xmin = None;
-        let forgotten = std::mem::take(&mut xact.snapshots).len();
+        let forgotten = xact.snapshots.len();
+        xact.snapshots.clear();
         if forgotten > 0 {
             self.world.counters_mut().kept -= forgotten as u32;
         }
@@ -97,6 +100,7 @@ impl Store {
 
     /// The oldest commit number up to which every kept snapshot sees everything, and whether any
     /// snapshot is kept at all.
+    #[inline]
     pub(super) fn horizon(&self) -> Option<u64> {
         if self.world.counters().kept == 0 {
             return None;

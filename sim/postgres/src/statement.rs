@@ -39,13 +39,13 @@ struct Cached {
 #[derive(Debug)]
 pub(super) struct Planned {
     pub(super) plan: Plan,
-    pub(super) info: Arc<Info>,
+    pub(super) info: Rc<Info>,
     pub(super) columns: Arc<[Column]>,
     pub(super) tag: Arc<str>,
 }
 
 /// One attempt to run a statement: the first, or one that goes on after a wait.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Attempt {
     /// The journal.
     pub(super) run: Run,
@@ -91,6 +91,23 @@ impl Attempt {
             opened: Vec::new(),
         }
     }
+
+    /// Becomes [`first`](Self::first) of another statement, and keeps its memory.
+    #[inline]
+    pub(super) fn reset(&mut self, session: SessionId, micros: i64) {
+        let Attempt {
+            run,
+            fresh,
+            slept,
+            start_micros,
+            stamp,
+            told,
+            opened,
+        } = self;
+        run.reset(session);
+        opened.clear();
+        (*fresh, *slept, *start_micros, *stamp, *told) = (true, false, micros, 0, 0);
+    }
 }
 
 impl Planned {
@@ -101,7 +118,7 @@ impl Planned {
         });
         Planned {
             columns: columns.collect(),
-            info: Arc::new(Info::of(&plan)),
+            info: Rc::new(Info::of(&plan)),
             tag: plan.tag.into(),
             plan,
         }
@@ -145,26 +162,40 @@ impl Parsed {
     }
 
     /// Its plan for arguments like these, in a schema with its stamp.
+    #[inline]
     pub(super) fn planned(
         &self,
         values: &[Value],
         schema: &Schema,
         stamp: u64,
     ) -> Result<Rc<Planned>, DbError> {
-        let types = values.iter().map(argument_type);
-        let mut cache = self.plan.borrow_mut();
-        if let Some(cached) = &*cache
+        if let Some(cached) = &*self.plan.borrow()
             && cached.stamp == stamp
-            && cached.types.iter().copied().eq(types.clone())
+            && cached.types.len() == values.len()
+            && cached
+                .types
+                .iter()
+                .zip(values)
+                .all(|(ty, value)| *ty == argument_type(value))
             && cached.values.as_ref().is_none_or(|known| known == values)
         {
             return cached.planned.clone();
         }
-        let types: Vec<Type> = types.collect();
+        self.plan_anew(values, schema, stamp)
+    }
+
+    #[cold]
+    fn plan_anew(
+        &self,
+        values: &[Value],
+        schema: &Schema,
+        stamp: u64,
+    ) -> Result<Rc<Planned>, DbError> {
+        let types: Vec<Type> = values.iter().map(argument_type).collect();
         let planned = lower_sent(&self.statement, schema, &types, values)
             .map(|plan| Rc::new(Planned::new(plan, schema)));
         let for_values = planned.as_ref().is_ok_and(|p| p.plan.for_values);
-        *cache = Some(Cached {
+        *self.plan.borrow_mut() = Some(Cached {
             values: for_values.then(|| values.to_vec()),
             stamp,
             types,
@@ -181,6 +212,7 @@ impl Postgres {
     }
 
     /// Runs a statement. `last`: nothing follows it in its message, so an implicit transaction ends.
+    #[inline(always)]
     pub(super) fn statement(
         &mut self,
         session: SessionId,
@@ -224,10 +256,14 @@ impl Postgres {
     }
 
     /// Opens a transaction if none is open.
+    #[inline]
     pub(super) fn open_transaction(&mut self, session: SessionId, attempt: &Attempt) {
-        if self.store.session(session).transaction.is_some() {
-            return;
+        if self.store.session(session).transaction.is_none() {
+            self.begin(session, attempt);
         }
+    }
+
+    fn begin(&mut self, session: SessionId, attempt: &Attempt) {
         self.store.begin(session);
         if self.store.session(session).block != Block::Idle {
             // `now()` of all its statements.
@@ -245,6 +281,7 @@ impl Postgres {
 
     /// A transaction that keeps the time of its beginning has not begun in the same instant as one that is
     /// open: for that one, what is written now is later than its own `now()`.
+    #[inline(never)]
     fn begin_later(&mut self, session: SessionId, attempt: &mut Attempt) {
         if self.store.session(session).block != Block::Idle {
             return;
@@ -279,8 +316,6 @@ impl Postgres {
     ) -> Result<Reply, Halt> {
         if attempt.fresh {
             self.open_transaction(session, attempt);
-        }
-        if attempt.fresh {
             self.store.note_xmin(session);
         }
         let (schema, stamp) = self.store.schema_of(session);
@@ -293,7 +328,7 @@ impl Postgres {
         }
         attempt.stamp = stamp;
         let planned = planned?;
-        if attempt.fresh {
+        if attempt.fresh && !self.store.session(session).settings.is_plain() {
             self.check_privileges(session, &planned)?;
         }
         if attempt.fresh && planned.info.writes && planned.info.reads_clock {
@@ -311,7 +346,7 @@ impl Postgres {
             snapshot,
             moment,
             schema,
-            Arc::clone(&planned.info),
+            Rc::clone(&planned.info),
         );
         exec.slept = attempt.slept;
         exec.store.is_blind = match self.only_asks {
@@ -350,6 +385,7 @@ impl Postgres {
         }
     }
 
+    #[inline]
     fn sent(
         &self,
         session: SessionId,
@@ -365,6 +401,7 @@ impl Postgres {
             .collect()
     }
 
+    #[inline]
     fn modes(&self, session: SessionId) -> Modes {
         let state = self.store.session(session);
         state
@@ -372,6 +409,7 @@ impl Postgres {
             .map_or_else(|| state.default_modes(), |t| t.modes)
     }
 
+    #[inline]
     fn moment(&self, session: SessionId, attempt: &Attempt, modes: Modes) -> Moment {
         let state = self.store.session(session);
         Moment {
@@ -453,6 +491,9 @@ impl Postgres {
         attempt: &mut Attempt,
         which: impl Fn(&Deferred) -> bool,
     ) -> Result<(), Halt> {
+        if self.store.session(session).deferred.is_empty() {
+            return Ok(());
+        }
         let all = Rc::clone(&self.store.session(session).deferred);
         let now: Vec<Deferred> = all.iter().filter(|d| which(d)).cloned().collect();
         if now.is_empty() {
@@ -468,7 +509,7 @@ impl Postgres {
             snapshot,
             moment,
             schema,
-            Arc::default(),
+            Rc::default(),
         );
         let result = exec.fire_deferred(&now);
         result.map_err(|stop| halt(stop, None, &attempt.run))?;
@@ -518,6 +559,7 @@ impl Postgres {
     }
 
     /// `EXECUTE`: the prepared statement with its arguments.
+    #[inline(never)]
     fn execute_named(
         &mut self,
         session: SessionId,

@@ -169,6 +169,7 @@ impl Store {
     }
 
     /// See [`World::mark`].
+    #[inline]
     pub fn mark(&self) -> Mark {
         self.world.mark()
     }
@@ -192,6 +193,7 @@ impl Store {
     }
 
     /// A transaction id or a version's position was handed out, or a transaction id has ended.
+    #[inline]
     pub(super) fn number_handed_out(&mut self) {
         if self.world.is_exact() {
             self.world.touch(SERVER);
@@ -248,11 +250,11 @@ impl Store {
     ///
     /// # Panics
     /// If it was never opened.
-    #[inline]
+    #[inline(always)]
     pub fn session(&self, session: SessionId) -> &SessionState {
         match self.world.read(self.session_slot(session)) {
             Object::Session(_, state) => state,
-            other => panic!("{session:?} is not a session but {other:?}"),
+            other => other.is_not("a session"),
         }
     }
 
@@ -264,7 +266,7 @@ impl Store {
         let slot = self.session_slot(session);
         match self.world.write(slot) {
             Object::Session(_, state) => state,
-            other => panic!("{session:?} is not a session but {other:?}"),
+            other => other.is_not("a session"),
         }
     }
 
@@ -283,20 +285,19 @@ impl Store {
         before
     }
 
-    #[inline]
+    #[inline(always)]
     fn session_slot(&self, session: SessionId) -> Slot {
         match self.slots.get(usize::from(session.0)) {
             Some((state, _)) => *state,
-            None => panic!("{session:?} was never opened"),
+            None => Key::Session(session).is_missing(),
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn xact_slot(&self, session: SessionId) -> Slot {
         match self.slots.get(usize::from(session.0)) {
             Some((_, xact)) => *xact,
-            None if is_seat(session) => self.seat_slot(session),
-            None => panic!("{session:?} was never opened"),
+            None => self.seat_slot(session),
         }
     }
 
@@ -323,28 +324,30 @@ impl Store {
     ///
     /// # Panics
     /// Never: the catalogue is always there.
+    #[inline]
     pub fn catalog_unrecorded(&self) -> &Catalog {
         match self.world.read(CATALOG) {
             Object::Catalog(catalog) => catalog,
-            other => panic!("the catalogue is {other:?}"),
+            other => other.is_not("the catalogue"),
         }
     }
 
     /// The schema as a session sees it, also by its search path, and a stamp that names its content;
     /// recorded.
+    #[inline]
     pub(crate) fn schema_of(&mut self, session: SessionId) -> (Rc<Schema>, u64) {
         self.world.footprint.read(name::CATALOG);
-        self.schema_along(session, None)
+        let (schema, stamp) = self.catalog_unrecorded().view(Some(session));
+        match schema.schemas.is_empty() && self.session(session).settings.is_plain() {
+            true => (Rc::clone(schema), stamp),
+            false => self.schema_along(session, None),
+        }
     }
 
     /// As [`schema_of`](Self::schema_of), not recorded; `path` in place of the session's own search path.
     pub(crate) fn schema_along(&self, session: SessionId, path: Option<&str>) -> (Rc<Schema>, u64) {
         let (schema, stamp) = self.catalog_unrecorded().view(Some(session));
-        let settings = &self.session(session).settings;
-        if path.is_none() && schema.schemas.is_empty() && settings.is_plain() {
-            return (Rc::clone(schema), stamp);
-        }
-        let settings = settings.get();
+        let settings = self.session(session).settings.get();
         let path = path.or_else(|| settings.search_path());
         if path.is_none() && schema.schemas.is_empty() {
             return (Rc::clone(schema), stamp);
@@ -379,17 +382,19 @@ impl Store {
         self.world.footprint.write(name::CATALOG);
         match self.world.write(CATALOG) {
             Object::Catalog(catalog) => catalog,
-            other => panic!("the catalogue is {other:?}"),
+            other => other.is_not("the catalogue"),
         }
     }
 
     /// The server's clock; the step depends on it.
+    #[inline]
     pub fn now_micros(&mut self) -> i64 {
         self.world.footprint.read(name::CLOCK);
         self.server().now_micros
     }
 
     /// The server's clock, for reports: not recorded.
+    #[inline]
     pub fn now_unrecorded(&self) -> i64 {
         self.server().now_micros
     }
@@ -425,6 +430,7 @@ impl Store {
     }
 
     /// Grows with every commit that wrote something, and with the clock.
+    #[inline]
     pub fn committed_version(&self) -> u64 {
         self.world.counters().committed
     }
@@ -504,21 +510,23 @@ impl Store {
         *self.world.write(slot) = Object::Sequence(rel, last, called);
     }
 
+    #[inline(always)]
     pub(super) fn server(&self) -> &Server {
         Store::server_in(&self.world)
     }
 
+    #[inline(always)]
     pub(super) fn server_in(world: &World<Object>) -> &Server {
         match world.read(SERVER) {
             Object::Server(server) => server,
-            other => panic!("the server is {other:?}"),
+            other => other.is_not("the server"),
         }
     }
 
     pub(super) fn server_mut(&mut self) -> &mut Server {
         match self.world.write(SERVER) {
             Object::Server(server) => server,
-            other => panic!("the server is {other:?}"),
+            other => other.is_not("the server"),
         }
     }
 
@@ -531,7 +539,7 @@ impl Store {
         let slot = world.find(Key::Xact(session));
         match slot.map(|slot| world.read(slot)) {
             Some(Object::Xact(xact)) => xact,
-            _ => panic!("{session:?} was never opened"),
+            _ => Key::Session(session).is_missing(),
         }
     }
 }

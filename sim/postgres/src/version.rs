@@ -157,6 +157,7 @@ impl Version {
     }
 
     /// The update or delete in progress, if any.
+    #[inline]
     pub fn ender(&self) -> Option<&Holder> {
         let ends = |holder: &&Holder| holder.hold.command().is_some();
         self.holders.iter().find(ends)
@@ -341,15 +342,16 @@ impl Store {
     ///
     /// # Panics
     /// If it is gone.
-    #[inline]
+    #[inline(always)]
     pub fn version(&self, version: VersionId) -> &Version {
         match self.world.read(version) {
             Object::Version(version) => version,
-            other => panic!("{version:?} is not a version but {other:?}"),
+            other => other.is_not("a version"),
         }
     }
 
     /// The stored columns of a version.
+    #[inline]
     pub fn row(&self, version: VersionId) -> &Row {
         &self.version(version).row
     }
@@ -358,11 +360,12 @@ impl Store {
         self.touch_version(id);
         match self.world.write(id) {
             Object::Version(version) => version,
-            other => panic!("{id:?} is not a version but {other:?}"),
+            other => other.is_not("a version"),
         }
     }
 
     /// Says that the digest of a version, and with it its heap's, has changed.
+    #[inline]
     pub(super) fn touch_version(&mut self, id: VersionId) {
         let heap = self.version(id).heap;
         self.world.touch(heap);

@@ -289,8 +289,7 @@ impl Store {
         let locks = version.holders.iter().filter(is_lock).copied();
         let carried: SmallVec<[super::Holder; 1]> = locks.collect();
         let new = self.append(session, cid, rel, row, Some(id));
-        self.hold(session, id, Hold::Update(strength, cid));
-        self.version_mut(id).next = Some(new);
+        self.hold(session, id, Hold::Update(strength, cid)).next = Some(new);
         if !carried.is_empty() {
             self.version_mut(new).holders = carried;
         }

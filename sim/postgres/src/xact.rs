@@ -113,6 +113,7 @@ impl Xact {
     }
 
     /// Whether a transaction (explicit, or of a single statement) is open.
+    #[inline]
     pub fn is_open(&self) -> bool {
         !self.levels.is_empty()
     }
@@ -173,11 +174,11 @@ fn lock_set(world: &World<Object>, locks: &[(Tag, LockMode)]) -> u128 {
 
 impl Store {
     /// The transaction of a session.
-    #[inline]
+    #[inline(always)]
     pub fn xact(&self, session: SessionId) -> &Xact {
         match self.world.read(self.xact_slot(session)) {
             Object::Xact(xact) => xact,
-            other => panic!("{session:?} has {other:?} for a transaction"),
+            other => other.is_not("a transaction"),
         }
     }
 
@@ -185,7 +186,7 @@ impl Store {
         let slot = self.xact_slot(session);
         match self.world.write(slot) {
             Object::Xact(xact) => xact,
-            other => panic!("{session:?} has {other:?} for a transaction"),
+            other => other.is_not("a transaction"),
         }
     }
 
@@ -215,12 +216,19 @@ impl Store {
     ///
     /// # Panics
     /// If no transaction is open.
+    #[inline]
     pub fn ensure_xid(&mut self, session: SessionId) -> Xid {
         let xact = self.xact(session);
         let level = xact.levels.last();
         if let Some(level) = level.filter(|level| level.has_own_xid) {
             return level.xids[0];
         }
+        self.assign_xids(session)
+    }
+
+    #[inline(never)]
+    fn assign_xids(&mut self, session: SessionId) -> Xid {
+        let xact = self.xact(session);
         assert!(xact.is_open(), "{session:?} has no transaction");
         for depth in 0..xact.levels.len() {
             if self.xact(session).levels[depth].has_own_xid {
@@ -265,6 +273,7 @@ impl Store {
     }
 
     /// Who acts for a session now.
+    #[inline]
     pub(super) fn owner(&self, session: SessionId) -> Owner {
         Owner {
             session,
@@ -306,6 +315,7 @@ impl Store {
         let wrote_rows = held
             .iter()
             .any(|version| self.is_written_by(*version, session));
+        let changed_relations = relations_of(&self.xact(session).levels).next().is_some();
         let wrote = wrote_rows
             || relations_of(&self.xact(session).levels)
                 .any(|r| !r.created.is_empty() || !r.dropped.is_empty());
@@ -322,20 +332,26 @@ impl Store {
         let xact = self.xact_mut(session);
         let levels = std::mem::take(&mut xact.levels);
         xact.command = 0;
-        let emptied = relations_of(&levels).flat_map(|r| &r.truncated);
-        let emptied: Vec<VersionId> = emptied.copied().collect();
-        self.settle_own(session, &held, &emptied);
-        for (rel, (last, called)) in relations_of(&levels).flat_map(|r| &r.sequences) {
-            self.put_sequence(*rel, *last, *called);
-        }
-        for rel in relations_of(&levels).flat_map(|r| &r.dropped) {
-            self.remove_relation(*rel);
+        self.settle_own(session, &held, &levels);
+        if changed_relations {
+            self.commit_relations(&levels);
         }
         self.give_back(session, &levels);
         if had_snapshots {
             self.settle_commits();
         }
         self.touch_waiters();
+    }
+
+    /// What a transaction did to whole relations counts for everybody.
+    #[cold]
+    fn commit_relations(&mut self, levels: &[Level]) {
+        for (rel, (last, called)) in relations_of(levels).flat_map(|r| &r.sequences) {
+            self.put_sequence(*rel, *last, *called);
+        }
+        for rel in relations_of(levels).flat_map(|r| &r.dropped) {
+            self.remove_relation(*rel);
+        }
     }
 
     /// Rolls the whole transaction back.
@@ -452,8 +468,10 @@ impl Store {
 
     /// Releases the locks of levels that are closed already, and wakes waiters.
     fn give_back(&mut self, session: SessionId, levels: &[Level]) {
-        for xid in levels.iter().flat_map(|level| &level.xids) {
-            self.xid_ended(*xid);
+        for level in levels {
+            for xid in &level.xids {
+                self.xid_ended(*xid);
+            }
         }
         if !self.xact(session).is_open() {
             self.transaction_ended(session);
@@ -464,32 +482,39 @@ impl Store {
             self.xact_mut(session).common = common;
         }
         let mut done: SmallVec<[Tag; 4]> = SmallVec::new();
-        for (tag, _) in levels.iter().flat_map(|level| &level.locks) {
-            if !done.contains(tag) {
-                done.push(*tag);
-                self.released(session, *tag);
+        for level in levels {
+            for (tag, _) in &level.locks {
+                if !done.contains(tag) {
+                    done.push(*tag);
+                    self.released(session, *tag);
+                }
             }
         }
     }
 
     /// The versions that the levels from `depth` on made or hold, each once: those they touched, and
     /// newer ones to which an update by somebody carried their locks.
+    #[inline(always)]
     pub(super) fn held_versions(&self, session: SessionId, depth: u8) -> SmallVec<[VersionId; 8]> {
         let levels = &self.xact(session).levels[usize::from(depth)..];
         let mut held = SmallVec::new();
-        for version in levels.iter().flat_map(|level| &level.touched) {
-            held.push(*version);
-            let mut next = self.version(*version).next;
-            while let Some(newer) = next {
-                let version = self.version(newer);
-                if version.holders.iter().any(|h| h.owner.session == session) {
-                    held.push(newer);
+        for level in levels {
+            for version in &level.touched {
+                held.push(*version);
+                let mut next = self.version(*version).next;
+                while let Some(newer) = next {
+                    let version = self.version(newer);
+                    if version.holders.iter().any(|h| h.owner.session == session) {
+                        held.push(newer);
+                    }
+                    next = version.next;
                 }
-                next = version.next;
             }
         }
-        held.sort_unstable();
-        held.dedup();
+        if held.len() > 1 {
+            held.sort_unstable();
+            held.dedup();
+        }
         held
     }
 
@@ -505,7 +530,7 @@ impl Store {
     }
 
     /// Turns what a committing transaction holds into commits.
-    fn settle_own(&mut self, session: SessionId, held: &[VersionId], emptied: &[VersionId]) {
+    fn settle_own(&mut self, session: SessionId, held: &[VersionId], levels: &[Level]) {
         if held.is_empty() {
             return;
         }
@@ -517,7 +542,7 @@ impl Store {
             let (made, ended) = self.commit_version(*version, session, csn);
             // A SERIALIZABLE reader comes to it, though it does not see it.
             let never_seen = made && ended && !self.ssi_in_use();
-            if never_seen || emptied.contains(version) {
+            if never_seen || relations_of(levels).any(|r| r.truncated.contains(version)) {
                 self.remove_version(*version);
                 continue;
             }
@@ -567,10 +592,16 @@ impl Store {
 
     /// After snapshots were let go: commits that every kept snapshot sees now are settled; versions
     /// that nobody can reach any more are removed.
+    #[inline]
     pub(super) fn settle_commits(&mut self) {
         if self.server().recent.is_empty() {
             return;
         }
+        self.settle_recent();
+    }
+
+    #[inline(never)]
+    fn settle_recent(&mut self) {
         let horizon = self.horizon();
         let recent = std::mem::take(&mut self.server_mut().recent);
         let mut left = Vec::new();
@@ -730,10 +761,16 @@ impl Store {
 
     /// The digests of those who wait name versions by rank and transactions by level: both may have
     /// changed.
+    #[inline]
     pub(super) fn touch_waiters(&mut self) {
         if self.world.counters().waiting == 0 {
             return;
         }
+        self.touch_each_waiter();
+    }
+
+    #[inline(never)]
+    fn touch_each_waiter(&mut self) {
         for session in self.sessions() {
             let Some(wait) = self.xact(session).wait else {
                 continue;

@@ -52,7 +52,10 @@ impl Renaming {
 
     /// Runs `digest`; whatever is digested in it is renamed.
     pub fn within<R>(&self, digest: impl FnOnce() -> R) -> R {
-        RENAMING.with_borrow_mut(|renaming| renaming.clone_from(self));
+        RENAMING.with_borrow_mut(|renaming| {
+            renaming.sessions.clone_from(&self.sessions);
+            renaming.texts.clone_from(&self.texts);
+        });
         RENAMES.set(true);
         let result = digest();
         RENAMES.set(false);

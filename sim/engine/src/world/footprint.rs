@@ -49,13 +49,23 @@ impl Recorder {
 
     /// What was recorded so far, in canonical order.
     pub fn footprint(&self) -> Footprint {
-        let mut writes = self.writes.clone();
+        let mut footprint = Footprint::default();
+        self.footprint_into(&mut footprint);
+        footprint
+    }
+
+    /// The same, in memory that is there.
+    pub fn footprint_into(&self, Footprint { reads, writes }: &mut Footprint) {
+        writes.clone_from(&self.writes);
         writes.sort_unstable();
         writes.dedup();
-        let mut reads = self.reads.clone();
+        reads.clear();
+        reads.extend(
+            self.reads
+                .iter()
+                .filter(|name| writes.binary_search(name).is_err()),
+        );
         reads.sort_unstable();
         reads.dedup();
-        reads.retain(|name| writes.binary_search(name).is_err());
-        Footprint { reads, writes }
     }
 }

@@ -24,6 +24,7 @@
 
 mod digest;
 mod footprint;
+mod spare;
 
 use std::cell::Cell;
 use std::fmt::Debug;
@@ -35,6 +36,7 @@ use rustc_hash::FxHashMap;
 use self::digest::Relative;
 pub use self::digest::{Digest, Renaming};
 pub use self::footprint::Recorder;
+use self::spare::Spare;
 use crate::database::{Mark, Matters};
 use crate::trace::Tracer;
 
@@ -89,12 +91,42 @@ struct Place<O: Object> {
     logged: u64,
 }
 
+impl<O: Object> Place<O> {
+    /// The first touch since a mark or a fingerprint; most are not.
+    #[cold]
+    fn touch(&mut self, slot: Slot, epoch: u64, log: &mut Vec<Undo<O>>, dirty: &mut Vec<Slot>) {
+        if self.logged != epoch {
+            let Some(object) = &self.object else {
+                used_after_removal(slot)
+            };
+            self.logged = epoch;
+            log.push(Undo::Write(
+                slot,
+                Rc::clone(object),
+                self.digest,
+                self.dirty,
+            ));
+        }
+        if !self.dirty {
+            self.dirty = true;
+            dirty.push(slot);
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Undo<O: Object> {
     Write(Slot, Rc<O>, u128, bool),
     Create(Slot),
     Remove(Slot, Rc<O>, Option<O::Key>, u128, bool),
     Counters(O::Counters),
+}
+
+/// Apart, so that looking at an object is short enough to be inlined.
+#[cold]
+#[inline(never)]
+fn used_after_removal(slot: Slot) -> ! {
+    panic!("{slot:?} is used after its removal")
 }
 
 /// More renamed digests than this are not kept.
@@ -105,6 +137,7 @@ const RENAMED_MAX: usize = 1 << 20;
 pub struct World<O: Object> {
     places: Vec<Place<O>>,
     free: Vec<Slot>,
+    spare: Spare<O>,
     /// Where objects are whose keys have numbers, by number.
     numbered: Vec<Option<Slot>>,
     /// Where the others are.
@@ -141,6 +174,7 @@ impl<O: Object> Default for World<O> {
         World {
             places: Vec::new(),
             free: Vec::new(),
+            spare: Spare::default(),
             numbered: Vec::new(),
             index: FxHashMap::default(),
             counters: O::Counters::default(),
@@ -172,11 +206,11 @@ impl<O: Object> World<O> {
     ///
     /// # Panics
     /// If the slot is empty: a reference outlived its object.
-    #[inline]
+    #[inline(always)]
     pub fn read(&self, slot: Slot) -> &O {
         match &self.places[slot.0 as usize].object {
             Some(object) => object,
-            None => panic!("{slot:?} is read after its removal"),
+            None => used_after_removal(slot),
         }
     }
 
@@ -188,15 +222,16 @@ impl<O: Object> World<O> {
     pub fn share(&self, slot: Slot) -> Rc<O> {
         match &self.places[slot.0 as usize].object {
             Some(object) => Rc::clone(object),
-            None => panic!("{slot:?} is read after its removal"),
+            None => used_after_removal(slot),
         }
     }
 
     /// The slot of the object called `key`.
-    #[inline]
+    #[inline(always)]
     pub fn find(&self, key: O::Key) -> Option<Slot> {
         match O::number_of(&key) {
             Some(number) => self.numbered.get(number).copied().flatten(),
+            None if self.index.is_empty() => None,
             None => self.find_hashed(key),
         }
     }
@@ -231,42 +266,30 @@ impl<O: Object> World<O> {
     ///
     /// # Panics
     /// If the slot is empty.
-    #[inline]
+    #[inline(always)]
     pub fn write(&mut self, slot: Slot) -> &mut O {
-        let place = &self.places[slot.0 as usize];
-        let is_shared = place
-            .object
-            .as_ref()
-            .is_some_and(|o| Rc::strong_count(o) > 1);
-        if is_shared || place.logged != self.epoch.get() || !place.dirty {
-            self.begin_write(slot);
+        let place = &mut self.places[slot.0 as usize];
+        if place.logged != self.epoch.get() || !place.dirty {
+            place.touch(slot, self.epoch.get(), &mut self.log, &mut self.dirty);
         }
-        let object = self.places[slot.0 as usize].object.as_mut();
-        match object.and_then(Rc::get_mut) {
-            Some(object) => object,
-            None => panic!("{slot:?} is written after its removal"),
+        let Some(object) = &mut place.object else {
+            used_after_removal(slot)
+        };
+        if Rc::strong_count(object) != 1 {
+            self.spare.unshare(object);
         }
-    }
-
-    /// The object gets a copy of its own if somebody else has it, and what it was is logged. Apart from
-    /// [`write`](Self::write) because most writes are not the first since a mark.
-    #[inline(never)]
-    fn begin_write(&mut self, slot: Slot) {
-        self.touch(slot);
-        if let Some(object) = &mut self.places[slot.0 as usize].object {
-            Rc::make_mut(object);
-        }
+        Rc::get_mut(object).expect("nobody else has the copy")
     }
 
     /// Says that the digest of the object in `slot` has changed, or will.
     ///
     /// # Panics
     /// If the slot is empty.
-    #[inline]
+    #[inline(always)]
     pub fn touch(&mut self, slot: Slot) {
-        let place = &self.places[slot.0 as usize];
+        let place = &mut self.places[slot.0 as usize];
         if place.logged != self.epoch.get() || !place.dirty {
-            self.log_touch(slot);
+            place.touch(slot, self.epoch.get(), &mut self.log, &mut self.dirty);
         }
     }
 
@@ -280,29 +303,11 @@ impl<O: Object> World<O> {
         }
     }
 
-    /// The first touch since a mark or a fingerprint.
-    #[inline(never)]
-    fn log_touch(&mut self, slot: Slot) {
-        let place = &mut self.places[slot.0 as usize];
-        if place.logged != self.epoch.get() {
-            let Some(object) = &place.object else {
-                panic!("{slot:?} is touched after its removal")
-            };
-            place.logged = self.epoch.get();
-            let old = Rc::clone(object);
-            self.log
-                .push(Undo::Write(slot, old, place.digest, place.dirty));
-        }
-        if !place.dirty {
-            place.dirty = true;
-            self.dirty.push(slot);
-        }
-    }
-
     /// Adds an object, under a key if it shall be found by one.
     ///
     /// # Panics
     /// If the key is taken.
+    #[inline]
     pub fn create(&mut self, key: Option<O::Key>, object: O) -> Slot {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.places.push(Place {
@@ -315,7 +320,7 @@ impl<O: Object> World<O> {
             Slot(u32::try_from(self.places.len() - 1).expect("fewer than 2^32 objects"))
         });
         let place = &mut self.places[slot.0 as usize];
-        place.object = Some(Rc::new(object));
+        place.object = Some(self.spare.place(|| object));
         place.key = key;
         place.logged = self.epoch.get();
         debug_assert_eq!(place.digest, 0);
@@ -363,10 +368,15 @@ impl<O: Object> World<O> {
     #[inline]
     pub fn counters_mut(&mut self) -> &mut O::Counters {
         if self.counters_logged != self.epoch.get() {
-            self.counters_logged = self.epoch.get();
-            self.log.push(Undo::Counters(self.counters));
+            self.log_counters();
         }
         &mut self.counters
+    }
+
+    #[inline(never)]
+    fn log_counters(&mut self) {
+        self.counters_logged = self.epoch.get();
+        self.log.push(Undo::Counters(self.counters));
     }
 
     /// The present position in the undo log. What is written from here on can be undone.
@@ -403,6 +413,11 @@ impl<O: Object> World<O> {
                 None => unreachable!("the length was checked"),
             }
         }
+        // Only fingerprints empty this list, and random runs may never ask for one.
+        if self.dirty.len() > 8 * self.places.len() {
+            let dirty = (0..).zip(&self.places).filter(|(_, place)| place.dirty);
+            self.dirty = dirty.map(|(at, _)| Slot(at)).collect();
+        }
         // What was logged in the undone epoch must be logged again.
         self.epoch.set(self.epoch.get() + 1);
     }
@@ -416,10 +431,11 @@ impl<O: Object> World<O> {
         }
     }
 
+    #[inline]
     fn put_back(&mut self, slot: Slot, object: Rc<O>, digest: u128, dirty: bool) {
         let place = &mut self.places[slot.0 as usize];
         self.sum = self.sum.wrapping_sub(place.digest).wrapping_add(digest);
-        place.object = Some(object);
+        self.spare.keep(place.object.replace(object));
         place.digest = digest;
         place.logged = 0;
         if dirty && !place.dirty {
@@ -431,7 +447,7 @@ impl<O: Object> World<O> {
     fn uncreate(&mut self, slot: Slot) {
         let place = &mut self.places[slot.0 as usize];
         self.sum = self.sum.wrapping_sub(place.digest);
-        place.object = None;
+        self.spare.keep(place.object.take());
         place.digest = 0;
         place.dirty = false;
         place.logged = 0;

@@ -4,7 +4,7 @@ use rowlock_model::{Row, Value};
 use smallvec::SmallVec;
 
 use crate::VersionId;
-use crate::plan::expr::Scope;
+use crate::plan::expr::{Expr, Scope};
 
 /// What one range-table entry is bound to.
 #[derive(Clone, Debug, Default)]
@@ -77,6 +77,21 @@ impl<'a> Around<'a> {
         Around {
             params: scope.params,
             outer: Some(scope),
+        }
+    }
+
+    /// A value that needs no scope and no computing: a constant, a parameter, a column of a bound row.
+    #[inline(always)]
+    pub(super) fn given(&self, expr: &'a Expr, bound: &'a [Bound]) -> Option<&'a Value> {
+        match expr {
+            Expr::Const(value) => Some(value),
+            Expr::Param(index) => self.params.get(*index),
+            Expr::Column {
+                level: 0,
+                entry,
+                column,
+            } => bound.get(*entry as usize)?.values().get(*column as usize),
+            _ => None,
         }
     }
 

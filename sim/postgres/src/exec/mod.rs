@@ -106,7 +106,7 @@ pub(super) struct Exec<'e> {
     /// The search path of the running function, if it has one of its own.
     search_path: Option<Arc<str>>,
     /// What was found out about the statement when it was planned.
-    pub(super) info: Arc<Info>,
+    pub(super) info: Rc<Info>,
     ctes: Vec<CteState>,
     /// Results of sub-selects that are run once.
     once: Vec<Option<Arc<[Row]>>>,
@@ -150,13 +150,14 @@ pub(super) struct Exec<'e> {
 
 impl<'e> Exec<'e> {
     /// A statement that starts or goes on; nothing is run yet.
+    #[inline]
     pub(super) fn new(
         store: &'e mut Store,
         run: &'e mut Run,
         snapshot: Snapshot,
         moment: Moment,
         schema: Rc<Schema>,
-        info: Arc<Info>,
+        info: Rc<Info>,
     ) -> Exec<'e> {
         info.look_at_clock();
         Exec {

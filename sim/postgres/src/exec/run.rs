@@ -23,7 +23,9 @@ impl Exec<'_> {
     /// Runs a plan. Table locks come first: what their holders commit meanwhile is seen in READ
     /// COMMITTED, where the snapshot is taken after them.
     pub(crate) fn run_plan(&mut self, plan: &Plan, params: &[Value]) -> Result<Done, Stop> {
-        self.lock_views();
+        if !self.info.views.is_empty() {
+            self.lock_views();
+        }
         for lock in &plan.locks {
             self.lock_relation(lock.table.id, lock_mode(lock.mode))?;
         }
@@ -35,7 +37,7 @@ impl Exec<'_> {
                 self.lock_relation(table, mode)?;
             }
         }
-        self.take_snapshot()?;
+        self.take_snapshot();
         let around = Around {
             params,
             outer: None,
@@ -59,27 +61,17 @@ impl Exec<'_> {
 
     /// The statement's snapshot: in READ COMMITTED its own, taken now. In REPEATABLE READ it is the
     /// transaction's; but nested statements advance the command number, so it is recorded too.
-    fn take_snapshot(&mut self) -> Result<(), Stop> {
-        let keeps = self.keeps_snapshot();
-        let Exec {
-            store,
-            run,
-            session,
-            snapshot,
-            ..
-        } = self;
-        let entry = run.once(|| {
-            Ok(Entry::Snapshot(if keeps {
-                *snapshot
-            } else {
-                store.take_snapshot(*session)
-            }))
-        })?;
-        match entry {
-            Entry::Snapshot(recorded) => *snapshot = recorded,
-            other => panic!("the journal has {other:?} where the statement begins"),
+    fn take_snapshot(&mut self) {
+        match self.run.replay() {
+            Some(Entry::Snapshot(recorded)) => self.snapshot = recorded,
+            Some(other) => panic!("the journal has {other:?} where the statement begins"),
+            None => {
+                if !self.keeps_snapshot() {
+                    self.snapshot = self.store.take_snapshot(self.session);
+                }
+                self.run.record(Entry::Snapshot(self.snapshot));
+            }
         }
-        Ok(())
     }
 
     fn top_query(&mut self, query: &Query, around: Around<'_>) -> Result<Done, Stop> {

@@ -139,9 +139,7 @@ impl Exec<'_> {
     fn window(&mut self, query: &Query, around: Around<'_>) -> Result<Window, Stop> {
         let mut count = |e: &Option<expr::Expr>, what: &str| -> Result<Option<u64>, Stop> {
             let Some(e) = e else { return Ok(None) };
-            let scope = around.scope();
-            let value = expr::eval(e, &scope, self)?.into_owned();
-            match value {
+            match self.evaluate(e, &[], around)? {
                 Value::Null => Ok(None),
                 Value::Int(n) => Ok(Some(
                     u64::try_from(n).map_err(|_| errors::negative_count(what))?,
@@ -431,6 +429,9 @@ impl Exec<'_> {
         around: Around<'_>,
     ) -> Result<Value, Stop> {
         self.bind_addresses(bound);
+        if let Some(value) = around.given(e, bound) {
+            return Ok(value.clone());
+        }
         around.with(bound, |scope: &Scope<'_>| {
             Ok(expr::eval(e, scope, self)?.into_owned())
         })

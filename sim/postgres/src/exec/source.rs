@@ -13,13 +13,13 @@
 use std::rc::Rc;
 
 use rowlock_model::{Row, Value};
-use smallvec::{SmallVec, smallvec};
 
 use super::bound::{Around, Bound};
 use super::way::Membership;
 use super::{Exec, Flow, Stop};
 use crate::plan::catalog::Table;
 use crate::plan::cost::{Chosen, Wanted};
+use crate::plan::expr::compare::compare;
 use crate::plan::expr::{self, Compare, Expr, Host as _, Scope, SetFunction};
 use crate::plan::query::{
     Access, Body, Conjunct, CteBody, From, Join, KeyCondition, KeyOp, Query, RangeEntry, RangeKind,
@@ -53,6 +53,7 @@ struct Stage<'a> {
 
 impl Exec<'_> {
     /// Gives every row of `source` that passes its filter to `sink`.
+    #[inline]
     pub(super) fn source(
         &mut self,
         source: &Source,
@@ -89,28 +90,31 @@ impl Exec<'_> {
             chosen,
         };
         let traced = fixed.is_none() && self.store.is_traced();
-        let sink: Sink<'_> = &mut |exec, bound| {
+        let mut sink = |exec: &mut Exec<'_>, bound: &mut [Bound]| {
             if traced {
                 let unread = exec.unread;
                 exec.trace_reads(source, bound, |entry| unread & (1 << entry) == 0);
             }
             sink(exec, bound)
         };
-        let mut bound: SmallVec<[Bound; 2]> = smallvec![Bound::default(); source.range.len()];
+        let bound: &mut [Bound] = match source.range.len() {
+            1 => &mut [Bound::default()],
+            entries => &mut vec![Bound::default(); entries],
+        };
         // Conditions without any row are checked before anything is read.
         for conjunct in &source.filter {
-            if conjunct.uses == 0 && !conjunct.volatile && !self.holds(conjunct, &bound, around)? {
+            if conjunct.uses == 0 && !conjunct.volatile && !self.holds(conjunct, bound, around)? {
                 return Ok(Flow::More);
             }
         }
         match &source.from {
             None => {
                 for conjunct in &source.filter {
-                    if conjunct.volatile && !self.holds(conjunct, &bound, around)? {
+                    if conjunct.volatile && !self.holds(conjunct, bound, around)? {
                         return Ok(Flow::More);
                     }
                 }
-                sink(self, &mut bound)
+                sink(self, bound)
             }
             // One table, the usual case, needs no order of stages.
             Some(From::Entry(entry)) => self.entry(
@@ -119,7 +123,7 @@ impl Exec<'_> {
                 0,
                 // It is not the inner side of any join.
                 &mut Kept::new(),
-                &mut bound,
+                bound,
                 &mut |exec, bound| {
                     for conjunct in &source.filter {
                         if (conjunct.uses != 0 || conjunct.volatile)
@@ -134,7 +138,7 @@ impl Exec<'_> {
             Some(from) => {
                 let stages = self.stages(source, from);
                 let mut kept: Kept = vec![None; source.range.len()];
-                self.stage(input, &stages, 0, &mut kept, &mut bound, sink)
+                self.stage(input, &stages, 0, &mut kept, bound, &mut sink)
             }
         }
     }
@@ -477,7 +481,7 @@ impl Exec<'_> {
         Ok(true)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn holds(
         &mut self,
         conjunct: &Conjunct,
@@ -485,6 +489,13 @@ impl Exec<'_> {
         around: Around<'_>,
     ) -> Result<bool, Stop> {
         self.bind_addresses(bound);
+        // Most conditions compare a column with a value.
+        if let Expr::Compare { op, by, sides } = &conjunct.expr
+            && let Some(left) = around.given(&sides.0, bound)
+            && let Some(right) = around.given(&sides.1, bound)
+        {
+            return Ok(compare(*op, left, right, by) == Some(true));
+        }
         around.with(bound, |scope: &Scope<'_>| {
             Ok(expr::test(&conjunct.expr, scope, self)? == Some(true))
         })

@@ -25,6 +25,7 @@ struct Found {
 
 impl Exec<'_> {
     /// A stored row as a bound entry.
+    #[inline]
     pub(super) fn bind(&self, version: VersionId) -> Bound {
         Bound::stored(Row::clone(self.store.row(version)), version)
     }
@@ -387,6 +388,11 @@ impl Exec<'_> {
         if !self.info.addresses {
             return;
         }
+        self.keep_addresses(bound);
+    }
+
+    #[inline(never)]
+    fn keep_addresses(&mut self, bound: &[Bound]) {
         for b in bound {
             if let (Some(row), Some(version)) = (&b.row, b.version) {
                 let address = (row.as_ptr(), version);

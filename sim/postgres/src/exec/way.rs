@@ -21,6 +21,9 @@ use crate::{RelId, Searched, Store, VersionId, compare_values};
 /// What it costs to leave each value of a sub-select in once.
 const UNIQUE: f64 = 0.02;
 
+/// Entries of an index: the rank and the version of each.
+type Walked = SmallVec<[(usize, VersionId); 8]>;
+
 /// What is done with a sub-select that locks rows.
 pub(super) enum Membership {
     /// It is run for each row that is found in this way.
@@ -220,7 +223,8 @@ impl Exec<'_> {
             }
             operands.push(operand);
         }
-        let found = self.entries_walked(index, keys, &operands, backward);
+        let mut found = Walked::new();
+        self.entries_walked(index, keys, &operands, backward, &mut found);
         let serializable = self.is_serializable() && !self.unnoted;
         if !serializable {
             let versions = found.iter().map(|(_, version)| *version);
@@ -269,7 +273,8 @@ impl Exec<'_> {
         keys: &[KeyCondition],
         operands: &[Value],
         backward: bool,
-    ) -> SmallVec<[(usize, VersionId); 8]> {
+        found: &mut Walked,
+    ) {
         let is_enum = |key: &IndexKey| matches!(key.ty, Type::Enum(_));
         // Of each key, if one of them is an enumeration.
         let labels: Vec<Option<Arc<EnumType>>> = match index.keys.iter().any(is_enum) {
@@ -289,26 +294,27 @@ impl Exec<'_> {
                 .iter()
                 .enumerate()
                 .all(|(i, k)| k.key == i && k.op == KeyOp::Eq);
-        let mut found: SmallVec<[(usize, VersionId); 8]> = if whole {
+        if whole {
             let ranks = self.store.index_search(index.id, operands);
             let entries = &self.store.index(index.id).entries;
-            ranks.map(|rank| (rank, entries[rank].version)).collect()
+            for rank in ranks {
+                found.push((rank, entries[rank].version));
+            }
         } else {
             self.store.read_index(index.id);
-            let entries = self.store.index(index.id).entries.iter().enumerate();
-            let matching = entries.filter(|(_, entry)| {
-                let mut conditions = keys.iter().enumerate();
-                conditions.all(|(at, condition)| {
-                    let operand = &operands[at];
-                    let key = &entry.key[condition.key];
+            for (rank, entry) in self.store.index(index.id).entries.iter().enumerate() {
+                let matches = |(condition, operand): (&KeyCondition, &Value)| {
                     let labels = labels.get(condition.key).and_then(Option::as_deref);
-                    key_matches(key, condition.op, operand, labels)
-                })
-            });
-            matching
-                .map(|(rank, entry)| (rank, entry.version))
-                .collect()
-        };
+                    key_matches(&entry.key[condition.key], condition.op, operand, labels)
+                };
+                if keys.iter().zip(operands).all(matches) {
+                    found.push((rank, entry.version));
+                }
+            }
+        }
+        if found.len() < 2 {
+            return;
+        }
         let store = &*self.store;
         let walked = store.index(index.id);
         if labels.iter().any(Option::is_some) {
@@ -326,24 +332,17 @@ impl Exec<'_> {
             };
             found.sort_by(|a, b| compare_ranked(&rank(a.0), &rank(b.0)));
         }
-        let mut from = 0;
-        while from < found.len() {
-            let key = |at: usize| &walked.entries[found[at].0].key;
-            let equal = (from + 1..found.len())
-                .take_while(|at| whole || walked.compare(key(*at), key(from)).is_eq());
-            let to = from + 1 + equal.count();
-            if to - from > 1 {
-                found[from..to].sort_by_key(|(_, v)| {
-                    let version = store.version(*v);
-                    (version.root, version.position)
-                });
-            }
-            from = to;
+        let key = |rank: usize| &walked.entries[rank].key;
+        for equal in found.chunk_by_mut(|a, b| whole || walked.compare(key(a.0), key(b.0)).is_eq())
+        {
+            equal.sort_by_key(|(_, v)| {
+                let version = store.version(*v);
+                (version.root, version.position)
+            });
         }
         if backward {
             found.reverse();
         }
-        found
     }
 
     /// Where a search that finds nothing ends up.

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use rowlock_model::{Row, Value};
+use smallvec::SmallVec;
 
 use super::bound::{Around, Bound, BoundRows};
 use super::constraint::{changes_index, update_strength};
@@ -156,7 +157,11 @@ impl Exec<'_> {
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
         self.open_ctes(&update.with, around);
-        let columns = columns_set(&update.set);
+        // Only triggers ask which they are.
+        let columns = match update.table.triggers.is_empty() {
+            true => SmallVec::new(),
+            false => columns_set(&update.set),
+        };
         self.before_statement(&update.table, Action::Update, &columns)?;
         let target = &update.source.range[0];
         let mut affected = 0;
@@ -174,6 +179,9 @@ impl Exec<'_> {
                 match outcome {
                     Replaced::Done(new) => {
                         affected += 1;
+                        if update.returning.columns.is_empty() {
+                            return Ok(Flow::More);
+                        }
                         bound[0] = exec.bind_written(update, new);
                         exec.returning(&update.returning, &bound, around, sink)?;
                         return Ok(Flow::More);
@@ -364,8 +372,10 @@ impl Exec<'_> {
                 } else {
                     self.check_exclusions(table, &row, new, false, around)?;
                 }
-                self.queue_update(table, Row::clone(&old), Row::clone(&row), new, own);
-                if !table.triggers.is_empty() {
+                if table.triggers.is_empty() {
+                    self.queue_update(table, old, row, new, own);
+                } else {
+                    self.queue_update(table, Row::clone(&old), Row::clone(&row), new, own);
                     let columns = columns_set(set);
                     self.after_row(table, Action::Update, &columns, Some(&old), Some(&row))?;
                 }

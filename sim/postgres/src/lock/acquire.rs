@@ -190,6 +190,7 @@ impl Store {
     }
 
     /// Whether the session has this lock in this mode.
+    #[inline]
     pub(crate) fn holds(&self, session: SessionId, tag: Tag, mode: LockMode) -> bool {
         let xact = self.xact(session);
         let wanted = (tag, mode);
@@ -200,6 +201,7 @@ impl Store {
     }
 
     /// Lists a lock as the session's.
+    #[inline]
     pub(super) fn own(&mut self, session: SessionId, tag: Tag, mode: LockMode, scope: LockScope) {
         let xact = self.xact_mut(session);
         match scope {

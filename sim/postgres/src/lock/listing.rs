@@ -90,6 +90,7 @@ impl Store {
     }
 
     /// Lists a lock that is granted in any case, for the views.
+    #[inline]
     pub(crate) fn note_lock(&mut self, session: SessionId, tag: Tag, mode: LockMode) {
         if self.has_viewers && !self.holds(session, tag, mode) {
             self.own(session, tag, mode, LockScope::Transaction);
@@ -255,7 +256,7 @@ impl Store {
                 levels(s).any(|level| level.relations().is_some_and(|r| r.created.contains(index)))
             })
         };
-        let mut indexes: Vec<RelId> = heap.indexes.clone();
+        let mut indexes: Vec<RelId> = heap.indexes.to_vec();
         indexes.retain(|index| !is_new(index));
         indexes.sort_unstable();
         indexes

@@ -90,6 +90,7 @@ impl Store {
     }
 
     /// `DEFERRABLE`: whether the session waits to learn whether its snapshot is safe.
+    #[inline]
     pub(crate) fn waits_for_safety(&self, session: SessionId) -> bool {
         self.ssi().of(session).is_some_and(|x| x.waits)
     }

@@ -327,17 +327,18 @@ fn top_xid(world: &World<Object>, session: SessionId) -> Option<Xid> {
 pub(super) const SLOT: Slot = Slot(2);
 
 impl Store {
+    #[inline]
     pub(super) fn ssi(&self) -> &Ssi {
         match self.world.read(SLOT) {
             Object::Ssi(ssi) => ssi,
-            other => panic!("{other:?} is not what it should be"),
+            other => other.is_not("what SERIALIZABLE keeps"),
         }
     }
 
     fn ssi_mut(&mut self) -> &mut Ssi {
         match self.world.write(SLOT) {
             Object::Ssi(ssi) => ssi,
-            other => panic!("{other:?} is not what it should be"),
+            other => other.is_not("what SERIALIZABLE keeps"),
         }
     }
 
@@ -348,6 +349,7 @@ impl Store {
     }
 
     /// The SERIALIZABLE transaction that a session has in progress, if its checks still matter.
+    #[inline]
     fn sxact(&self, session: SessionId) -> Option<SxactId> {
         self.ssi().of(session).map(|x| x.id)
     }

@@ -115,6 +115,7 @@ impl Store {
     }
 
     /// The leaf of an index, from 0, on which the entry of this rank lies, or would.
+    #[inline]
     pub(crate) fn leaf_of(&self, index: RelId, rank: usize) -> u32 {
         let entries = &self.index(index).entries;
         let Some(entry) = entries.first() else {
@@ -123,10 +124,10 @@ impl Store {
         let data: usize = entry.key.iter().map(value_size).sum();
         let size = align(ENTRY_HEADER + data) + LINE_POINTER;
         let room = PAGE - PAGE_HEADER - INDEX_SPECIAL;
-        let most = (room / size).max(1);
-        if entries.len() <= most {
+        if entries.len() == 1 || entries.len() * size <= room {
             return 0;
         }
+        let most = (room / size).max(1);
         // Leaves split at the right end are left nine tenths full.
         let filled = (most * 9 / 10).max(1);
         let last = (entries.len() - 1) / filled;
@@ -166,6 +167,7 @@ pub(crate) fn row_size(row: &[Value]) -> usize {
 }
 
 /// What a value takes, roughly: its declared type is not known here.
+#[inline]
 fn value_size(value: &Value) -> usize {
     match value {
         Value::Null => 0,

@@ -470,7 +470,7 @@ impl Exec<'_> {
             outer: None,
         };
         self.nested_ran = true;
-        self.in_statement(Arc::clone(&planned.info), |exec| {
+        self.in_statement(Rc::clone(&planned.info), |exec| {
             let mut body = |exec: &mut Exec<'_>| -> Result<u64, Stop> {
                 let count = match &plan.kind {
                     PlanKind::Query(query) => {
@@ -510,7 +510,7 @@ impl Exec<'_> {
             self.lock_relation(table, mode)?;
         }
         self.nested_ran = true;
-        self.in_statement(Arc::clone(&planned.info), |exec| {
+        self.in_statement(Rc::clone(&planned.info), |exec| {
             exec.nested(false, |exec| exec.ddl(ddl))
         })?;
         self.close_frame(&opened, Outcome::Value(Value::Null));
@@ -521,7 +521,7 @@ impl Exec<'_> {
     /// happens.
     pub(super) fn in_statement<T>(
         &mut self,
-        info: Arc<super::Info>,
+        info: Rc<super::Info>,
         body: impl FnOnce(&mut Self) -> Result<T, Stop>,
     ) -> Result<T, Stop> {
         info.look_at_clock();

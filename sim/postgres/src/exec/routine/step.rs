@@ -466,7 +466,7 @@ impl Exec<'_> {
                 return Ok(Flow::More);
             }
             wanted = FETCHED.1;
-            let info = Arc::default();
+            let info = Rc::default();
             exec.in_statement(info, |exec| rounds(exec, &mut fetched))
         })?;
         rounds(self, &mut fetched)?;

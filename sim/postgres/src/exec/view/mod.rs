@@ -8,6 +8,7 @@ mod locks;
 mod objects;
 mod row_locks;
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::{Row, Value};
@@ -140,7 +141,7 @@ impl Exec<'_> {
 
     /// Whoever looks at views has them locked, and sees that.
     pub(super) fn lock_views(&mut self) {
-        let info = Arc::clone(&self.info);
+        let info = Rc::clone(&self.info);
         for view in &info.views {
             let reads = match &**view {
                 "pg_stat_activity" => SHARED.map(|(_, id)| RelationId(id)).to_vec(),

@@ -15,8 +15,8 @@ pub(super) struct Known([OnceLock<Choice>; 4]);
 #[derive(Debug)]
 struct Choice {
     pages: usize,
-    /// Of the index of each way.
-    index_pages: Vec<usize>,
+    /// Each index through which a way leads, by its position, with its pages.
+    index_pages: Vec<(usize, usize)>,
     wanted: Wanted,
     order: usize,
     chosen: Chosen,
@@ -37,6 +37,7 @@ impl PartialEq for Known {
 impl Ways {
     /// The way that costs least for a table that has so many pages, whose indexes (by their position)
     /// have `index_pages`; in an order of so many keys if that is wanted.
+    #[inline]
     pub fn choose(
         &self,
         table: &Table,
@@ -45,40 +46,45 @@ impl Ways {
         wanted: &Wanted,
         order: usize,
     ) -> Chosen {
-        let index_pages = &index_pages;
-        let sizes = || {
-            // Ways through one index mostly stand next to each other.
-            let mut last = None;
-            self.list.iter().map(move |way| match last {
-                Some((index, pages)) if index == way.index => pages,
-                _ => last.insert((way.index, index_pages(way.index))).1,
-            })
-        };
-        for place in &self.known.0 {
-            let Some(known) = place.get() else {
-                let chosen = self
-                    .reckon(&self.sizes(table, pages, index_pages), wanted, order)
-                    .chosen;
-                let choice = Choice {
-                    pages,
-                    index_pages: sizes().collect(),
-                    wanted: *wanted,
-                    order,
-                    chosen,
-                };
-                // If somebody else was quicker, nothing is lost.
-                let _ = place.set(choice);
-                return chosen;
-            };
+        for known in self.known.0.iter().map_while(OnceLock::get) {
+            let is_as_large = |(index, pages): &(usize, usize)| index_pages(*index) == *pages;
             if known.pages == pages
                 && known.order == order
                 && known.wanted == *wanted
-                && sizes().eq(known.index_pages.iter().copied())
+                && known.index_pages.iter().all(is_as_large)
             {
                 return known.chosen;
             }
         }
+        self.choose_anew(table, pages, &index_pages, wanted, order)
+    }
+
+    #[cold]
+    fn choose_anew(
+        &self,
+        table: &Table,
+        pages: usize,
+        index_pages: &dyn Fn(usize) -> usize,
+        wanted: &Wanted,
+        order: usize,
+    ) -> Chosen {
         let sizes = self.sizes(table, pages, index_pages);
-        self.reckon(&sizes, wanted, order).chosen
+        let chosen = self.reckon(&sizes, wanted, order).chosen;
+        if let Some(free) = self.known.0.iter().find(|place| place.get().is_none()) {
+            let ways = self.list.iter();
+            let mut index_pages: Vec<_> = ways
+                .map(|way| (way.index, index_pages(way.index)))
+                .collect();
+            index_pages.dedup();
+            // If somebody else was quicker, nothing is lost.
+            let _ = free.set(Choice {
+                pages,
+                index_pages,
+                wanted: *wanted,
+                order,
+                chosen,
+            });
+        }
+        chosen
     }
 }

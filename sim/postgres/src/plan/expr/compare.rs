@@ -10,6 +10,7 @@ use crate::plan::types::json;
 
 impl Compare {
     /// Whether an ordering satisfies the operator.
+    #[inline]
     pub fn holds(self, ordering: Ordering) -> bool {
         match self {
             Compare::Eq => ordering == Ordering::Equal,
@@ -108,11 +109,15 @@ pub fn order(a: &Value, b: &Value, by: &Comparison) -> Ordering {
 }
 
 /// `a op b` with unknown for NULL.
+#[inline(always)]
 pub fn compare(op: Compare, a: &Value, b: &Value, by: &Comparison) -> Option<bool> {
-    if a.is_null() || b.is_null() {
-        return None;
+    match (a, b, by) {
+        (Value::Int(a), Value::Int(b), _) => Some(op.holds(a.cmp(b))),
+        // Texts of different lengths need not be read for that.
+        (Value::Text(a), Value::Text(b), Comparison::Plain) if op == Compare::Eq => Some(a == b),
+        (Value::Null, ..) | (_, Value::Null, _) => None,
+        _ => Some(op.holds(order(a, b, by))),
     }
-    Some(op.holds(order(a, b, by)))
 }
 
 /// Whether two values are the same, NULL being equal to NULL: for `DISTINCT`, grouping and
