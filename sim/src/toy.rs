@@ -53,6 +53,8 @@ enum State {
 
 /// A row. Owner and lock are session numbers, one up; 0 = nobody.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+// Copied as one word.
+#[repr(align(4))]
 struct Job {
     state: State,
     owner: u8,
@@ -69,8 +71,8 @@ struct Client {
 
 #[derive(Clone, Copy, Debug)]
 enum Old {
-    Job(u8, Job, u128),
-    Client(u8, Client, u128),
+    Job(u8, Job),
+    Client(u8, Client),
     Connected,
     Now(i64),
     Version(u64),
@@ -105,10 +107,11 @@ pub struct Toy {
     /// Rows read and written since the footprint was begun, a bit each.
     read: u64,
     written: u64,
+    /// The sum of each row and each session as a number, times the factor of its place. With random factors that is
+    /// a universal hash, and a change costs one multiplication.
     hash: u128,
-    /// The part of each row and of each session in it.
-    job_hashes: Vec<u128>,
-    client_hashes: Vec<u128>,
+    job_factors: Vec<u128>,
+    client_factors: Vec<u128>,
 }
 
 impl Toy {
@@ -130,7 +133,7 @@ impl Toy {
             ..Reply::default()
         };
         let row = |number| Arc::from([Value::Int(i64::from(number))]);
-        let mut toy = Toy {
+        Toy {
             jobs: vec![
                 Job {
                     state: State::Pending,
@@ -158,11 +161,9 @@ impl Toy {
             read: 0,
             written: 0,
             hash: 0,
-            job_hashes: Vec::new(),
-            client_hashes: Vec::new(),
-        };
-        toy.hash_anew();
-        toy
+            job_factors: (0..usize::from(jobs)).map(|at| factor(1, at)).collect(),
+            client_factors: Vec::new(),
+        }
     }
 
     /// With a seeded error.
@@ -172,41 +173,33 @@ impl Toy {
         self
     }
 
+    #[inline]
     fn set_job(&mut self, at: usize, new: Job) {
-        let old = self.jobs[at];
-        let hash = self.put_job(at, new, new.hash_at(at));
-        self.journal.push(Old::Job(at as u8, old, hash));
+        self.journal.push(Old::Job(at as u8, self.jobs[at]));
+        self.put_job(at, new);
         self.written |= 1 << at;
     }
 
+    #[inline]
     fn set_client(&mut self, at: usize, new: Client) {
-        let old = self.clients[at];
-        let hash = self.put_client(at, new, new.hash_at(at));
-        self.journal.push(Old::Client(at as u8, old, hash));
+        self.journal.push(Old::Client(at as u8, self.clients[at]));
+        self.put_client(at, new);
     }
 
-    /// Puts a row into a state whose hash is known. Returns the old hash.
-    fn put_job(&mut self, at: usize, new: Job, hash: u128) -> u128 {
-        self.jobs[at] = new;
-        let old = std::mem::replace(&mut self.job_hashes[at], hash);
-        self.hash = self.hash.wrapping_sub(old).wrapping_add(hash);
-        old
+    #[inline]
+    fn put_job(&mut self, at: usize, new: Job) {
+        let old = std::mem::replace(&mut self.jobs[at], new);
+        self.hash = plus(self.hash, new.number() - old.number(), self.job_factors[at]);
     }
 
-    fn put_client(&mut self, at: usize, new: Client, hash: u128) -> u128 {
-        self.clients[at] = new;
-        let old = std::mem::replace(&mut self.client_hashes[at], hash);
-        self.hash = self.hash.wrapping_sub(old).wrapping_add(hash);
-        old
-    }
-
-    fn hash_anew(&mut self) {
-        let jobs = self.jobs.iter().enumerate();
-        self.job_hashes = jobs.map(|(at, job)| job.hash_at(at)).collect();
-        let clients = self.clients.iter().enumerate();
-        self.client_hashes = clients.map(|(at, client)| client.hash_at(at)).collect();
-        let parts = self.job_hashes.iter().chain(&self.client_hashes);
-        self.hash = parts.copied().fold(0, u128::wrapping_add);
+    #[inline]
+    fn put_client(&mut self, at: usize, new: Client) {
+        let old = std::mem::replace(&mut self.clients[at], new);
+        self.hash = plus(
+            self.hash,
+            new.number() - old.number(),
+            self.client_factors[at],
+        );
     }
 
     /// The answer itself, for who does not know it by number.
@@ -217,6 +210,7 @@ impl Toy {
         }
     }
 
+    #[inline]
     fn publish(&mut self) {
         self.journal.push(Old::Version(self.version));
         self.versions += 1;
@@ -259,6 +253,7 @@ impl Toy {
         Some(at)
     }
 
+    #[inline]
     fn exec(&mut self, session: SessionId, statement: StatementId, args: &[Value]) -> Submitted {
         let me = session.0 + 1;
         let row = || args.first().and_then(Value::as_int).unwrap_or(0) as usize;
@@ -316,17 +311,27 @@ impl Toy {
 }
 
 impl Job {
-    fn hash_at(self, at: usize) -> u128 {
-        let word = (self.state as u64) << 16 | u64::from(self.owner) << 8 | u64::from(self.lock);
-        crate::explore::mix(at as u64, word, 1)
+    /// 0 at the beginning.
+    fn number(self) -> i64 {
+        self.state as i64 | i64::from(self.owner) << 8 | i64::from(self.lock) << 16
     }
 }
 
 impl Client {
-    fn hash_at(self, at: usize) -> u128 {
-        let word = u64::from(self.gone) << 8 | u64::from(self.waits_for);
-        crate::explore::mix(at as u64, word, 2)
+    /// Never 0, which is a session that was not opened.
+    fn number(self) -> i64 {
+        1 + (i64::from(self.gone) | i64::from(self.waits_for) << 8)
     }
+}
+
+/// The factor of a place among things of a kind.
+fn factor(kind: u64, at: usize) -> u128 {
+    crate::explore::mix(kind, at as u64, u64::MAX)
+}
+
+/// `sum + number * factor`.
+fn plus(sum: u128, number: i64, factor: u128) -> u128 {
+    sum.wrapping_add(factor.wrapping_mul(number as u128))
 }
 
 impl Database for Toy {
@@ -343,9 +348,12 @@ impl Database for Toy {
         self.journal.push(Old::Connected);
         let at = self.clients.len();
         self.clients.push(Client::default());
-        let hash = Client::default().hash_at(at);
-        self.client_hashes.push(hash);
-        self.hash = self.hash.wrapping_add(hash);
+        self.client_factors.push(factor(2, at));
+        self.hash = plus(
+            self.hash,
+            self.clients[at].number(),
+            self.client_factors[at],
+        );
         SessionId(at as u8)
     }
 
@@ -371,6 +379,7 @@ impl Database for Toy {
         Answer::Exec(Ok(self.answers[number as usize].clone()))
     }
 
+    #[inline]
     fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
         assert!(!self.is_busy(session), "session {} is busy", session.0);
         match request {
@@ -466,10 +475,12 @@ impl Database for Toy {
         self.set_client(usize::from(session.0), gone);
     }
 
+    #[inline]
     fn is_busy(&self, session: SessionId) -> bool {
         self.clients[usize::from(session.0)].waits_for > 0
     }
 
+    #[inline]
     fn is_gone(&self, session: SessionId) -> bool {
         self.clients[usize::from(session.0)].gone
     }
@@ -532,23 +543,23 @@ impl Database for Toy {
         self.version
     }
 
+    #[inline]
     fn mark(&self) -> Mark {
         Mark(self.journal.len())
     }
 
+    #[inline]
     fn undo_to(&mut self, mark: Mark) {
         while self.journal.len() > mark.0 {
             match self.journal.pop() {
-                Some(Old::Job(at, old, hash)) => {
-                    self.put_job(usize::from(at), old, hash);
-                }
-                Some(Old::Client(at, old, hash)) => {
-                    self.put_client(usize::from(at), old, hash);
-                }
+                Some(Old::Job(at, old)) => self.put_job(usize::from(at), old),
+                Some(Old::Client(at, old)) => self.put_client(usize::from(at), old),
                 Some(Old::Connected) => {
-                    let hash = self.client_hashes.pop().unwrap_or(0);
-                    self.hash = self.hash.wrapping_sub(hash);
-                    self.clients.pop();
+                    if let Some((client, factor)) =
+                        self.clients.pop().zip(self.client_factors.pop())
+                    {
+                        self.hash = plus(self.hash, -client.number(), factor);
+                    }
                 }
                 Some(Old::Now(old)) => self.now_micros = old,
                 Some(Old::Version(old)) => self.version = old,
@@ -570,48 +581,41 @@ impl Database for Toy {
             None => 0,
             Some(session) => renaming.sessions[usize::from(session)] + 1,
         };
-        let mut sum = self.hash;
-        for (at, job) in self.jobs.iter().enumerate() {
-            let (owner, lock) = (new(job.owner), new(job.lock));
-            if (owner, lock) != (job.owner, job.lock) {
-                let renamed = Job {
-                    owner,
-                    lock,
-                    ..*job
-                };
-                sum = sum.wrapping_sub(self.job_hashes[at]);
-                sum = sum.wrapping_add(renamed.hash_at(at));
-            }
+        let mut sum = 0;
+        for (job, factor) in self.jobs.iter().zip(&self.job_factors) {
+            let renamed = Job {
+                owner: new(job.owner),
+                lock: new(job.lock),
+                ..*job
+            };
+            sum = plus(sum, renamed.number(), *factor);
         }
-        // Idle sessions among themselves may be exchanged: only the others count.
-        let idle = Client::default();
-        let others = self.clients.iter().enumerate().filter(|(_, c)| **c != idle);
-        for (at, client) in others {
-            let new = usize::from(renaming.sessions[at]);
-            sum = sum.wrapping_sub(self.client_hashes[at]);
-            sum = sum.wrapping_add(idle.hash_at(at));
-            sum = sum.wrapping_add(client.hash_at(new));
-            sum = sum.wrapping_sub(idle.hash_at(new));
+        for (client, new) in self.clients.iter().zip(&renaming.sessions) {
+            sum = plus(sum, client.number(), self.client_factors[usize::from(*new)]);
         }
         Some(sum)
     }
 
     fn session_colour(&mut self, session: SessionId, _: &Renaming) -> u128 {
         let me = session.0 + 1;
-        let client = self.clients[usize::from(session.0)].hash_at(0);
-        let mine = |number: u8| u8::from(number == me);
-        let jobs = self.jobs.iter().enumerate();
-        let jobs = jobs.filter(|(_, job)| job.owner == me || job.lock == me);
-        jobs.map(|(at, job)| {
-            let (owner, lock) = (mine(job.owner), mine(job.lock));
-            Job {
-                owner,
-                lock,
-                ..*job
+        let client = self.clients[usize::from(session.0)];
+        let mut sum = plus(0, client.number(), self.client_factors[0]);
+        for (job, factor) in self.jobs.iter().zip(&self.job_factors) {
+            let (owner, lock) = (u8::from(job.owner == me), u8::from(job.lock == me));
+            if owner + lock > 0 {
+                sum = plus(
+                    sum,
+                    Job {
+                        owner,
+                        lock,
+                        ..*job
+                    }
+                    .number(),
+                    *factor,
+                );
             }
-            .hash_at(at)
-        })
-        .fold(client, u128::wrapping_add)
+        }
+        sum
     }
 
     fn shows_sessions(&self) -> bool {

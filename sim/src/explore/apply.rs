@@ -15,6 +15,7 @@ use crate::host::{Event, Given};
 
 impl<D: Database> World<D> {
     /// Carries out a choice that [`choices`](World::choices) listed.
+    #[inline]
     pub(crate) fn apply(&mut self, choice: Choice) -> Result<(), Flaw> {
         self.happened.answer = None;
         self.happened.process = self.process_of(choice).map(|p| p as u8);
@@ -24,6 +25,25 @@ impl<D: Database> World<D> {
         self.happened.pauses = false;
         self.happened.finished = false;
         self.happened.entered.clear();
+        let is_followed = self.tracking
+            || !self.contention.found
+            || self.is_audited()
+            || !self.monitors.is_empty();
+        match is_followed {
+            true => self.carry_out_followed(choice),
+            false => self.carry_out(choice),
+        }
+    }
+
+    /// Whether somebody keeps the statements of a run, or the rows that they read and write.
+    #[inline]
+    pub(super) fn is_audited(&self) -> bool {
+        self.serial.is_some() || self.history.is_some()
+    }
+
+    /// Carries out a choice of which somebody wants to know more than the state behind it.
+    #[inline(never)]
+    fn carry_out_followed(&mut self, choice: Choice) -> Result<(), Flaw> {
         let records = self.tracking || !self.contention.found;
         if records {
             self.db.begin_footprint();
@@ -62,7 +82,14 @@ impl<D: Database> World<D> {
 
     /// Everything that the last choice touched, in the server and here. Only while tracking.
     pub(crate) fn take_footprint(&mut self) -> Footprint {
-        let mut footprint = self.db.footprint();
+        let mut footprint = Footprint::default();
+        self.take_footprint_into(&mut footprint);
+        footprint
+    }
+
+    /// The same, in memory that is there.
+    pub(crate) fn take_footprint_into(&mut self, footprint: &mut Footprint) {
+        self.db.footprint_into(footprint);
         self.db.end_footprint();
         if let Some(process) = self.happened.process {
             self.touch(Own::Process(usize::from(process)));
@@ -70,7 +97,6 @@ impl<D: Database> World<D> {
         footprint.writes.extend_from_slice(&self.touched);
         footprint.writes.sort_unstable();
         footprint.writes.dedup();
-        footprint
     }
 
     /// Notes that the present choice depends on an object of the explorer and changes it.
@@ -80,6 +106,7 @@ impl<D: Database> World<D> {
         }
     }
 
+    #[inline(always)]
     fn carry_out(&mut self, choice: Choice) -> Result<(), Flaw> {
         match choice {
             Choice::Step(ProcessId(p), request) => self.step(usize::from(p), request.0),
@@ -113,6 +140,7 @@ impl<D: Database> World<D> {
         }
     }
 
+    #[inline]
     fn spend(&mut self, fault: Option<Fault>, of: impl FnOnce(&mut Budget) -> &mut u32) {
         // The clock is no object: moving it conflicts with everything.
         if let Some(fault) = fault {
@@ -144,6 +172,7 @@ impl<D: Database> World<D> {
         self.contention.writers.extend(written);
     }
 
+    #[inline(never)]
     fn step(&mut self, process: usize, request: u32) -> Result<(), Flaw> {
         let node = self.processes[process].node;
         let trie = &self.tries[self.actors[process].trie];
@@ -153,42 +182,58 @@ impl<D: Database> World<D> {
             .expect("a choice names a pending request");
         self.happened.request = Some((node, at));
         match &pending.action {
-            Action::Run(local, _) => {
+            Action::Run(local, sent) => {
                 let line = self.line(process, *local);
                 self.happened.session = Some(line as u8);
-                self.send(process, request, line, at)
-            }
-            Action::Connect => {
-                let local = trie.node(node).sessions;
-                if self.lines.len() >= 200 {
-                    return Err(Flaw::Error(ExploreError::TooMany(format!(
-                        "process `{}` opens more and more sessions; bound its rounds",
-                        self.actors[process].name
-                    ))));
+                // What was sent before its session was closed still arrives.
+                let client = self.lines[line].client;
+                if client == Client::Lost || (client == Client::Away && !pending.orphan) {
+                    let error = self.refusal(process, request, broken());
+                    return self.answer(process, request, line, error);
                 }
-                let id = open_session(&mut self.db, &self.actors[process], local)?;
-                debug_assert_eq!(self.line_of(id), self.lines.len());
-                self.happened.session = Some(self.lines.len() as u8);
-                self.add_line(Line::open(process, local));
-                self.deliver(process, Event::Reply(request, Given::Connected(Ok(()))))
+                let submitted = match self.is_audited() {
+                    true => Submitted::Other(self.submit(line, &sent.clone())),
+                    false => {
+                        self.statements += 1;
+                        self.db.submit_numbered(self.server_id(line), sent)
+                    }
+                };
+                match submitted {
+                    Submitted::Known(number) => self.answer_known(process, request, line, number),
+                    Submitted::Other(progress) => self.go_on(process, request, line, progress),
+                }
             }
+            Action::Connect => self.connect(process, request),
             Action::Sleep(_) => self.deliver(process, Event::Reply(request, Given::Slept)),
         }
     }
 
-    /// Sends the pending request at place `at` of a process's node.
-    fn send(&mut self, process: usize, request: u32, line: usize, at: usize) -> Result<(), Flaw> {
-        let state = self.lines[line];
-        // What was sent before its session was closed still arrives.
-        let orphan = self.node(process).pending[at].orphan;
-        if state.client == Client::Lost || (state.client == Client::Away && !orphan) {
-            let error = self.refusal(process, request, broken());
-            return self.answer(process, request, line, error);
+    #[cold]
+    fn connect(&mut self, process: usize, request: u32) -> Result<(), Flaw> {
+        let local = self.node(process).sessions;
+        if self.lines.len() >= 200 {
+            return Err(Flaw::Error(ExploreError::TooMany(format!(
+                "process `{}` opens more and more sessions; bound its rounds",
+                self.actors[process].name
+            ))));
         }
-        let progress = match self.submit(process, line, at) {
-            Submitted::Known(number) => return self.answer_known(process, request, line, number),
-            Submitted::Other(progress) => progress,
-        };
+        let id = open_session(&mut self.db, &self.actors[process], local)?;
+        debug_assert_eq!(self.line_of(id), self.lines.len());
+        self.happened.session = Some(self.lines.len() as u8);
+        self.add_line(Line::open(process, local));
+        self.deliver(process, Event::Reply(request, Given::Connected(Ok(()))))
+    }
+
+    /// A request that was sent has got so far.
+    #[inline(never)]
+    fn go_on(
+        &mut self,
+        process: usize,
+        request: u32,
+        line: usize,
+        progress: Progress,
+    ) -> Result<(), Flaw> {
+        let state = self.lines[line];
         match progress {
             Progress::Done(answer) => self.answer(process, request, line, answer),
             Progress::Pauses => {
@@ -208,24 +253,15 @@ impl<D: Database> World<D> {
         }
     }
 
-    /// Gives the request at place `at` of a process's node to the server.
-    fn submit(&mut self, process: usize, line: usize, at: usize) -> Submitted {
+    /// Gives a request to the server, and tells whoever keeps the statements of a run.
+    fn submit(&mut self, line: usize, request: &Request) -> Progress {
         self.statements += 1;
-        let server = self.server_id(line);
-        let node = self.processes[process].node;
-        let trie = self.actors[process].trie;
-        let Action::Run(_, request) = &self.tries[trie].node(node).pending[at].action else {
-            unreachable!("only statements are sent");
-        };
         if let Some(serial) = &mut self.serial {
             serial.sent(line, request);
         }
-        if self.serial.is_some() || self.history.is_some() {
-            let progress = self.db.submit(server, request);
-            self.note_progress(line, &progress);
-            return Submitted::Other(progress);
-        }
-        self.db.submit_numbered(server, request)
+        let progress = self.db.submit(self.server_id(line), request);
+        self.note_progress(line, &progress);
+        progress
     }
 
     fn request(&self, process: usize, at: usize) -> Request {
@@ -250,6 +286,7 @@ impl<D: Database> World<D> {
     }
 
     /// The client of `line` gets an answer to `request` that the server gave by number.
+    #[inline(always)]
     fn answer_known(
         &mut self,
         process: usize,
@@ -267,6 +304,21 @@ impl<D: Database> World<D> {
         if is_plain && let Some(next) = self.tries[trie].after_known(node, request, number) {
             return self.enter(process, next);
         }
+        self.answer_spelled_out(process, request, line, number, is_plain)
+    }
+
+    /// The same by the answer itself. If nothing else happens (`is_plain`), its number will do next time.
+    #[inline(never)]
+    fn answer_spelled_out(
+        &mut self,
+        process: usize,
+        request: u32,
+        line: usize,
+        number: u32,
+        is_plain: bool,
+    ) -> Result<(), Flaw> {
+        let node = self.processes[process].node;
+        let trie = self.actors[process].trie;
         let answer = self.db.known_answer(number);
         let heard = self.tries[trie].node(node).find(request);
         let heard = heard.is_some_and(|(_, pending)| !pending.orphan);
@@ -291,6 +343,7 @@ impl<D: Database> World<D> {
     }
 
     /// The client of `line` gets the answer to `request`.
+    #[inline(never)]
     fn answer(
         &mut self,
         process: usize,
@@ -356,6 +409,7 @@ impl<D: Database> World<D> {
     }
 
     /// Something that the server does by itself in a session.
+    #[inline(never)]
     fn internal(
         &mut self,
         session: SessionId,
@@ -418,10 +472,11 @@ impl<D: Database> World<D> {
         running.is_some_and(|request| self.node(usize::from(process)).find(request).is_some())
     }
 
+    #[inline(never)]
     fn crash(&mut self, process: usize) -> Result<(), Flaw> {
         self.spend(Some(Fault::Crash), |budget| &mut budget.crashes);
         self.end_process(process, Phase::Crashed);
-        for line in 0..self.lines.len() {
+        for line in self.lines_around(process) {
             let state = self.lines[line];
             if usize::from(state.process) != process || state.client == Client::Away {
                 continue;
@@ -447,7 +502,15 @@ impl<D: Database> World<D> {
     pub(super) fn end_process(&mut self, process: usize, phase: Phase) {
         let old = self.processes[process];
         let node = NodeId::NONE;
-        self.set_process(process, Process { node, phase, ..old });
+        self.set_process(
+            process,
+            Process {
+                node,
+                phase,
+                only: None,
+                ..old
+            },
+        );
         if self
             .timers
             .iter()
@@ -459,6 +522,7 @@ impl<D: Database> World<D> {
         }
     }
 
+    #[inline(never)]
     fn kill(&mut self, line: usize) -> Result<(), Flaw> {
         self.spend(Some(Fault::Kill), |budget| &mut budget.kills);
         self.happened.session = Some(line as u8);
@@ -479,6 +543,7 @@ impl<D: Database> World<D> {
         }
     }
 
+    #[inline(never)]
     fn lose(&mut self, process: usize, request: u32, loss: Loss) -> Result<(), Flaw> {
         self.spend(Some(Fault::Loss), |budget| &mut budget.losses);
         self.note_request(process, request);
@@ -495,7 +560,7 @@ impl<D: Database> World<D> {
         match loss {
             Loss::NotArrived => {}
             Loss::ReplyLost => {
-                if let Submitted::Other(Progress::Done(answer)) = self.submit(process, line, at)
+                if let Progress::Done(answer) = self.submit(line, &self.request(process, at))
                     && let Some(error) = answer.error()
                     && error.class == ErrorClass::Unsupported
                 {
@@ -523,6 +588,7 @@ impl<D: Database> World<D> {
         }) as u32
     }
 
+    #[inline(never)]
     fn late(&mut self, line: usize) -> Result<(), Flaw> {
         self.happened.session = Some(line as u8);
         let state = self.lines[line];
@@ -535,14 +601,7 @@ impl<D: Database> World<D> {
             },
         );
         let request = self.late[number as usize].clone();
-        let server = self.server_id(line);
-        self.statements += 1;
-        if let Some(serial) = &mut self.serial {
-            serial.sent(line, &request);
-        }
-        let progress = self.db.submit(server, &request);
-        self.note_progress(line, &progress);
-        match progress {
+        match self.submit(line, &request) {
             Progress::Waits => self.happened.waits = true,
             Progress::Pauses => self.happened.pauses = true,
             Progress::Done(answer) => {

@@ -39,6 +39,7 @@ impl Checks {
     }
 
     /// Checks what must hold in every state, and notes what has happened.
+    #[inline]
     pub(crate) fn state<D: Database>(&mut self, world: &mut World<D>) -> Result<(), Flaw> {
         self.check(world, |property| property.when != When::AtEnd)
     }
@@ -57,6 +58,7 @@ impl Checks {
     }
 
     /// Checks again what may have changed although nothing was committed.
+    #[inline]
     pub(crate) fn live_state<D: Database>(&mut self, world: &mut World<D>) -> Result<(), Flaw> {
         self.check(world, |property| {
             property.live && property.when != When::AtEnd
@@ -83,6 +85,7 @@ impl Checks {
         Ok(end)
     }
 
+    #[inline]
     fn check<D: Database>(
         &mut self,
         world: &mut World<D>,

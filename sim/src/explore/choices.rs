@@ -3,7 +3,7 @@
 use rowlock_model::schedule::{Choice, Loss, ProcessId, RequestId, SessionId};
 
 use super::trie::Action;
-use super::world::{Budget, Client, Phase, Steps, World};
+use super::world::{Client, Phase, World};
 use crate::database::{Database, Internal};
 
 /// How long after a deadline the clock also stops, in microseconds: far enough that `<` and `<=`
@@ -38,11 +38,23 @@ impl<D: Database> World<D> {
     /// of them carries work forward.
     pub(crate) fn choices(&mut self, out: &mut Vec<Choice>) -> bool {
         let start = out.len();
-        for process in 0..self.processes.len() {
-            match self.steps[process] {
-                Steps::Unknown => self.look_for_steps(process, out),
-                Steps::Nothing => {}
-                Steps::One(choice) => out.push(choice),
+        let is_plain = self.budget.losses == 0 && self.budget.cancels == 0 && self.has_one_each();
+        let crashes = self.budget.crashes > 0;
+        for (process, state) in self.processes.iter().enumerate() {
+            if state.phase != Phase::Running {
+                continue;
+            }
+            let id = ProcessId(process as u8);
+            match state.only {
+                Some(request) if is_plain => {
+                    if self.lines[process].running.is_none() {
+                        out.push(Choice::Step(id, RequestId(request)));
+                    }
+                }
+                _ => self.request_choices(process, out),
+            }
+            if crashes {
+                out.push(Choice::Crash(id));
             }
         }
         self.internal_choices(out);
@@ -54,36 +66,9 @@ impl<D: Database> World<D> {
         work
     }
 
-    /// Appends the choices of a process, and remembers them as long as nothing else can change them.
-    fn look_for_steps(&mut self, process: usize, out: &mut Vec<Choice>) {
-        let before = out.len();
-        self.process_choices(process, out);
-        let Budget {
-            crashes,
-            losses,
-            cancels,
-            ..
-        } = self.budget;
-        let can_fail = crashes + losses + cancels > 0;
-        let sleeps = || {
-            let mut pending = self.node(process).pending.iter();
-            pending.any(|pending| matches!(pending.action, Action::Sleep(_)))
-        };
-        let is_running = self.processes[process].phase == Phase::Running;
-        if can_fail || (is_running && sleeps()) {
-            return;
-        }
-        self.steps[process] = match out[before..] {
-            [] => Steps::Nothing,
-            [only] => Steps::One(only),
-            _ => return,
-        };
-    }
-
-    fn process_choices(&self, process: usize, out: &mut Vec<Choice>) {
-        if self.processes[process].phase != Phase::Running {
-            return;
-        }
+    /// What may become of each request that a running process has made.
+    #[inline(never)]
+    fn request_choices(&self, process: usize, out: &mut Vec<Choice>) {
         let id = ProcessId(process as u8);
         for pending in &self.node(process).pending {
             let request = RequestId(pending.id);
@@ -121,9 +106,6 @@ impl<D: Database> World<D> {
                 out.push(Choice::Cancel(id, request));
             }
         }
-        if self.budget.crashes > 0 {
-            out.push(Choice::Crash(id));
-        }
     }
 
     /// Whether a sleep is over.
@@ -136,23 +118,17 @@ impl<D: Database> World<D> {
     }
 
     fn internal_choices(&mut self, out: &mut Vec<Choice>) {
-        let mut internals = std::mem::take(&mut self.internals);
-        internals.clear();
-        self.db.pending(&mut internals);
-        if internals.is_empty() {
-            self.internals = internals;
-            return;
-        }
+        self.internals.clear();
+        self.db.pending(&mut self.internals);
         let base = self.base;
         let here = |session: SessionId| SessionId(session.0 - base);
-        out.extend(internals.iter().map(|internal| match internal {
+        out.extend(self.internals.iter().map(|internal| match internal {
             Internal::Resume(session) => Choice::Resume(here(*session)),
             Internal::Continue(session) => Choice::Continue(here(*session)),
             Internal::Route(session, backend) => Choice::Route(here(*session), *backend),
             Internal::Deadlock(session) => Choice::Deadlock(here(*session)),
             Internal::Expire(session) => Choice::Expire(here(*session)),
         }));
-        self.internals = internals;
     }
 
     fn line_choices(&self, out: &mut Vec<Choice>) {
@@ -199,6 +175,7 @@ impl<D: Database> World<D> {
     /// The clock may move to any instant at which something changes: the end of a sleep, a
     /// deadline in the server, the moment at which a process whose clock is off believes that the
     /// deadline has come; and just after a deadline.
+    #[inline(never)]
     fn clock_choices(&self, out: &mut Vec<Choice>) {
         if self.processes.iter().all(|p| p.phase != Phase::Running) {
             return;

@@ -51,10 +51,35 @@ impl<D: Database> World<D> {
     }
 
     /// A process has come to rest at `node`: sessions are closed, sleeps begin, a next round does.
-    pub(super) fn enter(&mut self, process: usize, mut node: NodeId) -> Result<(), Flaw> {
+    #[inline(always)]
+    pub(super) fn enter(&mut self, process: usize, node: NodeId) -> Result<(), Flaw> {
+        match self.rest_calmly(process, node) {
+            true => Ok(()),
+            false => self.enter_rounds(process, node),
+        }
+    }
+
+    /// Puts a process at a node if that is all there is to do, as it mostly is.
+    #[inline(always)]
+    fn rest_calmly(&mut self, process: usize, node: NodeId) -> bool {
+        let trie = &self.tries[self.actors[process].trie];
+        let is_calm = trie.node(node).is_calm && self.timers.is_empty() && !self.is_watched();
+        if is_calm {
+            let old = self.processes[process];
+            let only = trie.node(node).only;
+            self.set_process(process, Process { node, only, ..old });
+        }
+        is_calm
+    }
+
+    #[inline(never)]
+    fn enter_rounds(&mut self, process: usize, mut node: NodeId) -> Result<(), Flaw> {
         for _ in 0..EMPTY_ROUNDS_MAX {
             if let Some(next) = self.next_round(process, node)? {
                 node = next;
+            }
+            if self.rest_calmly(process, node) {
+                return Ok(());
             }
             let Some(local) = self.rest_at(process, node)? else {
                 return Ok(());
@@ -101,7 +126,7 @@ impl<D: Database> World<D> {
             && found.pending.is_empty()
             && found.keeps_places;
         let next = trie.plain_root(*local);
-        if is_quiet && next.is_some() && self.actors[process].reconnects {
+        if is_quiet && next.is_some() && self.adrift > 0 && self.actors[process].reconnects {
             self.reconnect(process)?;
         }
         Ok(next.filter(|_| is_quiet))
@@ -113,10 +138,6 @@ impl<D: Database> World<D> {
         let trie = self.actors[process].trie;
         if self.is_watched() {
             self.happened.entered.push((process as u8, id));
-        } else if self.timers.is_empty() && self.tries[trie].node(id).is_calm {
-            let old = self.processes[process];
-            self.set_process(process, Process { node: id, ..old });
-            return Ok(None);
         }
         let closed = self.tries[trie].node(id).closed.len();
         for at in 0..closed {
@@ -128,7 +149,15 @@ impl<D: Database> World<D> {
         }
         let old = self.processes[process];
         let was_done = old.node != NodeId::NONE && self.node(process).finish == Some(Finish::Done);
-        self.set_process(process, Process { node: id, ..old });
+        let only = self.tries[trie].node(id).only;
+        self.set_process(
+            process,
+            Process {
+                node: id,
+                only,
+                ..old
+            },
+        );
         self.begin_sleeps(process);
         let failed = |property: &str, detail: &str| Flaw::Violation {
             property: property.to_owned(),

@@ -355,7 +355,7 @@ impl<'a, D: Database> Traces<'a, D> {
         self.touch_instants(process, instants, &mut footprint);
         footprint.writes.sort_unstable();
         footprint.writes.dedup();
-        self.footprints.number(footprint)
+        self.footprints.number(&footprint)
     }
 
     /// Deadlines in the server, if the clock may still move.

@@ -96,12 +96,12 @@ impl Footprints {
     }
 
     /// The number of a footprint.
-    pub(crate) fn number(&mut self, footprint: Footprint) -> FootprintId {
-        if let Some(known) = self.numbers.get(&footprint) {
+    pub(crate) fn number(&mut self, footprint: &Footprint) -> FootprintId {
+        if let Some(known) = self.numbers.get(footprint) {
             return *known;
         }
         let id = FootprintId(self.list.len() as u32);
-        let footprint = Rc::new(footprint);
+        let footprint = Rc::new(footprint.clone());
         self.list.push(Rc::clone(&footprint));
         self.numbers.insert(footprint, id);
         id
@@ -188,7 +188,7 @@ mod tests {
     fn conflicts_are_those_of_the_footprints() {
         let mut all = Footprints::new();
         let mut number = |reads: &[u64], writes: &[u64]| {
-            all.number(Footprint {
+            all.number(&Footprint {
                 reads: reads.to_vec(),
                 writes: writes.to_vec(),
             })

@@ -34,9 +34,6 @@ fn finish(mut x: u64) -> u64 {
 pub(crate) struct Key([u64; 2]);
 
 impl Key {
-    /// No fingerprint's key.
-    pub(crate) const NONE: Key = Key([0, 0]);
-
     /// A word in which keys differ evenly.
     #[inline]
     pub(crate) fn word(self) -> u64 {
@@ -52,10 +49,7 @@ impl Key {
 impl From<u128> for Key {
     #[inline]
     fn from(fingerprint: u128) -> Key {
-        match fingerprint {
-            0 => Key([1, 0]),
-            fingerprint => Key([fingerprint as u64, (fingerprint >> 64) as u64]),
-        }
+        Key([fingerprint as u64, (fingerprint >> 64) as u64])
     }
 }
 

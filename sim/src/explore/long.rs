@@ -475,8 +475,8 @@ impl<'a, D: Database> Long<'a, D> {
     }
 }
 
-/// What a checkpoint begins with.
-const MAGIC: &[u8] = b"rowlock checkpoint 1\n";
+/// What a checkpoint begins with. It has fingerprints: the number changes when they are made in another way.
+const MAGIC: &[u8] = b"rowlock checkpoint 2\n";
 
 /// Numbers of eight bytes, and lists of them behind their length.
 struct Writer(Vec<u8>);

@@ -13,7 +13,7 @@ use super::error::ExploreError;
 use super::hash::Key;
 use super::search::{OnProgress, Progress};
 use super::strategy::{Chooser, Seen, Strategy};
-use super::table::{Place, Table};
+use super::table::Table;
 use super::world::{Budget, Flaw, World};
 use crate::database::Database;
 
@@ -70,8 +70,9 @@ pub(crate) struct Sampler<'a, D> {
     faults: ChaCha8Rng,
     chooser: Chooser,
     work: Vec<Choice>,
-    /// How often each state was met, if that is counted.
-    visited: Option<Table<u32>>,
+    /// The states that were met, if they are counted, and how often each.
+    visited: Option<Table>,
+    met: Vec<u32>,
     states_max: u64,
     depth_max: u32,
     /// Events of the longest execution so far: faults are spread over that length.
@@ -99,6 +100,7 @@ impl<'a, D: Database> Sampler<'a, D> {
             scheduling: stream(SCHEDULING),
             faults: stream(FAULTS),
             visited: random.coverage.then(Table::default),
+            met: Vec::new(),
             states_max: limits.states,
             depth_max: limits.depth,
             length: 1,
@@ -113,13 +115,13 @@ impl<'a, D: Database> Sampler<'a, D> {
     ) -> Result<Sampled, ExploreError> {
         self.checks.occurred.fill(false);
         let mark = self.world.mark();
-        let mut path = Vec::new();
+        let (mut path, mut choices) = (Vec::new(), Vec::new());
         self.world.tracking = self.chooser.tracks();
         self.world.is_hashed = self.visited.is_some();
         while self.sampled.executions < executions {
             path.clear();
             self.chooser.begin(&mut self.scheduling, self.length);
-            let flaw = self.execute(&mut path).err();
+            let flaw = self.execute(&mut path, &mut choices).err();
             self.world.undo_to(mark);
             self.sampled.executions += 1;
             self.length = self.length.max(path.len() as u64);
@@ -147,28 +149,27 @@ impl<'a, D: Database> Sampler<'a, D> {
         self.world.tracking = false;
         self.world.is_hashed = true;
         self.sampled.seen = self.visited.as_ref().map(|visited| Seen {
-            once: visited.values().filter(|n| *n == 1).count() as u64,
-            twice: visited.values().filter(|n| *n == 2).count() as u64,
+            once: self.met.iter().copied().filter(|n| *n == 1).count() as u64,
+            twice: self.met.iter().copied().filter(|n| *n == 2).count() as u64,
             distinct: visited.len() as u64,
-            met: visited.values().map(u64::from).sum(),
+            met: self.met.iter().copied().map(u64::from).sum(),
         });
         Ok(self.sampled)
     }
 
     /// One execution from the initial state to an end.
-    fn execute(&mut self, path: &mut Vec<Choice>) -> Result<(), Flaw> {
+    fn execute(&mut self, path: &mut Vec<Choice>, choices: &mut Vec<Choice>) -> Result<(), Flaw> {
         let mut points = self.fault_points();
-        let mut choices = Vec::new();
         self.checks.state(self.world)?;
         let mut committed = self.world.db.committed_version();
         loop {
             choices.clear();
-            let work = self.world.choices(&mut choices);
+            let work = self.world.choices(choices);
             let faults = match self.world.budget == Budget::default() {
                 true => 0,
                 false => choices.iter().filter(|c| !is_work(**c)).count(),
             };
-            if !work && !World::<D>::may_advance(&choices) {
+            if !work && !World::<D>::may_advance(choices) {
                 if self.checks.end(self.world)? == super::check::End::Over {
                     self.sampled.ends += 1;
                 }
@@ -194,7 +195,7 @@ impl<'a, D: Database> Sampler<'a, D> {
                 }
                 false => {
                     let work = match faults {
-                        0 => &choices,
+                        0 => &*choices,
                         _ => {
                             self.work.clear();
                             self.work
@@ -225,13 +226,16 @@ impl<'a, D: Database> Sampler<'a, D> {
             if let Some(visited) = &mut self.visited {
                 let key = Key::from(self.world.fingerprint());
                 let full = visited.len() as u64 >= self.states_max;
-                match visited.place(key) {
-                    Place::Taken(at) => {
-                        let met = visited.value(at);
+                match visited.find(key) {
+                    Some(state) => {
+                        let met = &mut self.met[state as usize];
                         *met = met.saturating_add(1);
                     }
-                    Place::Free(_) if full => {}
-                    Place::Free(at) => visited.fill(at, key, 1),
+                    None if full => {}
+                    None => {
+                        visited.add(key);
+                        self.met.push(1);
+                    }
                 }
             }
             if path.len() as u64 > u64::from(self.depth_max) {
@@ -272,7 +276,8 @@ impl<'a, D: Database> Sampler<'a, D> {
             transitions: self.sampled.transitions,
             depth: self.length as u32,
             executions: self.sampled.executions,
-            memory_bytes: self.visited.as_ref().map_or(0, Table::bytes),
+            memory_bytes: self.visited.as_ref().map_or(0, Table::bytes)
+                + size_of_val(&*self.met) as u64,
         }
     }
 }

@@ -28,7 +28,7 @@ use super::hash::mix;
 use super::symmetry::Symmetry;
 use super::trie::{Action, NodeId};
 use super::world::{Phase, World};
-use crate::database::{Database, Matters, Memory};
+use crate::database::{Database, Footprint, Matters, Memory};
 
 /// Which reductions the exhaustive search uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,6 +169,8 @@ pub(crate) struct Reducer {
     pub(crate) on: Reductions,
     broken: Broken,
     footprints: Footprints,
+    /// What the last step touched; kept for its memory.
+    last: Footprint,
     sets: SleepSets,
     /// The sleeping choices of the states on the path, one state after the other.
     pub(crate) asleep: Vec<Sleeper>,
@@ -194,6 +196,7 @@ impl Reducer {
             on,
             broken,
             footprints: Footprints::new(),
+            last: Footprint::default(),
             sets: SleepSets::new(),
             asleep: Vec::new(),
             invisible: FxHashSet::default(),
@@ -258,7 +261,8 @@ impl Reducer {
         if !self.on.track() {
             return Ok(FootprintId::EVERYTHING);
         }
-        let mut footprint = world.take_footprint();
+        let footprint = &mut self.last;
+        world.take_footprint_into(footprint);
         match self.broken {
             Broken::Monitors => footprint.writes.retain(|name| !Own::is_monitor(*name)),
             Broken::Budgets => footprint.writes.retain(|name| !Own::is_budget(*name)),
@@ -450,7 +454,6 @@ mod tests {
     use rowlock_model::schedule::{ProcessId, RequestId};
 
     use super::*;
-    use crate::database::Footprint;
 
     fn step(process: u8) -> Packed {
         Choice::Step(ProcessId(process), RequestId(0)).into()
@@ -461,7 +464,7 @@ mod tests {
     fn what_has_woken_up_is_explored_and_what_sleeps_both_times_is_not() {
         let mut reducer = Reducer::new(Reductions::ALL, Broken::Nothing, None);
         let mut number = |object: u64| {
-            reducer.footprints.number(Footprint {
+            reducer.footprints.number(&Footprint {
                 reads: Vec::new(),
                 writes: vec![object],
             })

@@ -13,7 +13,7 @@ use super::hash::Key;
 use super::reduce::{Mistaken, Reducer, Sleeper};
 use super::survey::Survey;
 use super::symmetry::Symmetry;
-use super::table::{Place, Table};
+use super::table::Table;
 use super::world::{Flaw, World, WorldMark};
 use crate::database::{Database, Memory};
 
@@ -92,13 +92,6 @@ struct Frame {
     first: bool,
 }
 
-/// Of a visited state: its number, and what slept when it was expanded.
-#[derive(Clone, Copy, Debug, Default)]
-struct Visited {
-    state: u32,
-    asleep: SleepId,
-}
-
 /// Why a search is interrupted.
 enum Stop {
     Flaw(Flaw),
@@ -123,7 +116,9 @@ pub(crate) struct Search<'a, D> {
     checks: &'a mut Checks,
     limits: &'a Limits,
     until: Until,
-    visited: Table<Visited>,
+    visited: Table,
+    /// Of each state, what slept when it was expanded; only with reductions.
+    slept: Vec<SleepId>,
     stack: Vec<Frame>,
     /// Of each state, whether it is on the stack.
     on_stack: Vec<bool>,
@@ -149,16 +144,13 @@ impl<'a, D: Database> Search<'a, D> {
         reducer: Option<Reducer>,
     ) -> Search<'a, D> {
         let keeps_graph = until != Until::AnyViolation;
-        let visited = match keeps_graph || reducer.is_some() {
-            true => Table::default(),
-            false => Table::without_values(),
-        };
         Search {
             world,
             checks,
             limits,
             until,
-            visited,
+            visited: Table::default(),
+            slept: Vec::new(),
             stack: Vec::new(),
             on_stack: Vec::new(),
             choices: Vec::new(),
@@ -187,8 +179,8 @@ impl<'a, D: Database> Search<'a, D> {
         };
         self.world.tracking = false;
         self.world.remember(Memory::Off);
-        while let Some(frame) = self.stack.pop() {
-            self.close(&frame);
+        while !self.stack.is_empty() {
+            self.close();
         }
         match result {
             Ok(()) => {}
@@ -202,7 +194,8 @@ impl<'a, D: Database> Search<'a, D> {
 
     /// Forgets everything but what steps have turned out to write.
     fn start_again(&mut self) {
-        self.visited.clear();
+        self.visited = Table::default();
+        self.slept.clear();
         self.stack.clear();
         self.on_stack.clear();
         self.choices.clear();
@@ -221,23 +214,19 @@ impl<'a, D: Database> Search<'a, D> {
             self.found.survey = Some(Survey::default());
         }
         let key = self.key()?;
-        let first = Visited {
-            state: 0,
-            asleep: SleepId::NOTHING,
-        };
-        if let Place::Free(at) = self.visited.place(key) {
-            self.visited.fill(at, key, first);
-        }
+        self.visit(key, SleepId::NOTHING);
         self.open(0, mark, None, 0)?;
         while let Some(frame) = self.stack.last_mut() {
-            if let (Some(explored), Some(reducer)) = (frame.explored.take(), &mut self.reducer) {
+            if let Some(reducer) = &mut self.reducer
+                && let Some(explored) = frame.explored.take()
+            {
                 reducer.asleep.push(explored);
             }
             if frame.next == self.choices.len() {
-                let frame = self.stack.pop().expect("a frame is on the stack");
-                self.close(&frame);
+                let mark = frame.mark;
+                self.close();
                 if !self.stack.is_empty() {
-                    self.world.undo_to(frame.mark);
+                    self.world.undo_to(mark);
                 }
                 continue;
             }
@@ -258,11 +247,22 @@ impl<'a, D: Database> Search<'a, D> {
     }
 
     /// What the present state is known by.
+    #[inline(always)]
     fn key(&mut self) -> Result<Key, Stop> {
         Ok(Key::from(match &mut self.reducer {
             Some(reducer) => reducer.fingerprint(self.world)?,
             None => self.world.fingerprint(),
         }))
+    }
+
+    /// Numbers a state that is new.
+    #[inline]
+    fn visit(&mut self, key: Key, asleep: SleepId) -> u32 {
+        if self.reducer.is_some() {
+            self.slept.push(asleep);
+            self.on_stack.push(false);
+        }
+        self.visited.add(key)
     }
 
     /// Takes one choice in the present state.
@@ -287,16 +287,12 @@ impl<'a, D: Database> Search<'a, D> {
             return Err(Stop::Mistaken);
         }
         let key = self.key()?;
-        let next = self.visited.len() as u32;
         let frame = self.stack.last_mut().expect("a choice is taken in a state");
         let committed = frame.committed;
-        let place = self.visited.place(key);
+        let known = self.visited.find(key);
         let (mut asleep, mut from) = (SleepId::NOTHING, 0);
         if let (Some(reducer), Some(touches)) = (&mut self.reducer, touches) {
-            let back = match place {
-                Place::Taken(at) => self.on_stack[self.visited.value(at).state as usize],
-                Place::Free(_) => false,
-            };
+            let back = known.is_some_and(|state| self.on_stack[state as usize]);
             if (!back || reducer.may_close_cycles())
                 && reducer.is_invisible(self.world, choice, touches)
             {
@@ -313,20 +309,17 @@ impl<'a, D: Database> Search<'a, D> {
                 });
             }
         }
-        match place {
-            Place::Free(at) => {
-                let state = next;
-                self.visited.fill(at, key, Visited { state, asleep });
+        match known {
+            None => {
+                let state = self.visit(key, asleep);
                 self.edge(state, choice);
                 self.open(state, mark, Some(committed), from)?;
                 self.check_limits();
             }
-            Place::Taken(at) if self.reducer.is_some() || self.keeps_graph => {
-                let known = *self.visited.value(at);
-                self.edge(known.state, choice);
-                self.come_back(known, at, mark, asleep, from);
+            Some(state) => {
+                self.edge(state, choice);
+                self.come_back(state, mark, asleep, from);
             }
-            Place::Taken(_) => self.world.undo_to(mark),
         }
         Ok(())
     }
@@ -340,28 +333,16 @@ impl<'a, D: Database> Search<'a, D> {
     }
 
     /// A state is reached again, with `asleep` asleep: goes back, unless something has woken up.
-    fn come_back(
-        &mut self,
-        known: Visited,
-        place: usize,
-        mark: WorldMark,
-        asleep: SleepId,
-        from: usize,
-    ) {
-        let reducer = self.reducer.as_mut();
-        match reducer.and_then(|r| r.wake(known.asleep, asleep, from)) {
-            None => {
-                if let Some(reducer) = &mut self.reducer {
-                    reducer.asleep.truncate(from);
-                }
-                self.world.undo_to(mark);
+    fn come_back(&mut self, state: u32, mark: WorldMark, asleep: SleepId, from: usize) {
+        if let Some(reducer) = &mut self.reducer {
+            let before = &mut self.slept[state as usize];
+            if let Some((awake, asleep)) = reducer.wake(*before, asleep, from) {
+                *before = asleep;
+                return self.open_again(state, mark, &awake, from);
             }
-            Some((awake, asleep)) => {
-                let state = known.state;
-                *self.visited.value(place) = Visited { state, asleep };
-                self.open_again(state, mark, &awake, from);
-            }
+            reducer.asleep.truncate(from);
         }
+        self.world.undo_to(mark);
     }
 
     /// Notes a violation in the present, half-entered state; other flaws end the search.
@@ -374,22 +355,11 @@ impl<'a, D: Database> Search<'a, D> {
             salt.rotate_left(9) ^ u128::from(byte)
         });
         let key = Key::from(self.world.fingerprint() ^ salt);
-        let next = self.visited.len() as u32;
-        let asleep = SleepId::NOTHING;
-        let new = Visited {
-            state: next,
-            asleep,
-        };
-        Ok(match self.visited.place(key) {
-            Place::Taken(at) if self.keeps_graph => self.visited.value(at).state,
-            // Nobody asks where an edge leads.
-            Place::Taken(_) => 0,
-            Place::Free(at) => {
-                self.visited.fill(at, key, new);
-                self.note_violation(next, property);
-                next
-            }
-        })
+        Ok(self.visited.find(key).unwrap_or_else(|| {
+            let state = self.visit(key, SleepId::NOTHING);
+            self.note_violation(state, property);
+            state
+        }))
     }
 
     fn note_violation(&mut self, state: u32, property: &str) {
@@ -461,16 +431,11 @@ impl<'a, D: Database> Search<'a, D> {
         self.push(state, mark, choices, committed, asleep);
     }
 
+    #[inline(always)]
     fn push(&mut self, state: u32, mark: WorldMark, choices: usize, committed: u64, asleep: usize) {
         // Only reductions ask which states are on the path.
-        let mut first = false;
-        if self.reducer.is_some() {
-            let at = state as usize;
-            if self.on_stack.len() <= at {
-                self.on_stack.resize(at + 1, false);
-            }
-            first = !std::mem::replace(&mut self.on_stack[at], true);
-        }
+        let first =
+            self.reducer.is_some() && !std::mem::replace(&mut self.on_stack[state as usize], true);
         self.stack.push(Frame {
             state,
             mark,
@@ -517,8 +482,9 @@ impl<'a, D: Database> Search<'a, D> {
         Ok(())
     }
 
-    /// Leaves a state whose choices are explored.
-    fn close(&mut self, frame: &Frame) {
+    /// Leaves the last state of the path.
+    fn close(&mut self) {
+        let frame = self.stack.pop().expect("a frame is on the stack");
         if self.keeps_graph {
             let edges = &self.edges[frame.edges..];
             self.found.graph.expand(frame.state, edges);
@@ -548,7 +514,8 @@ impl<'a, D: Database> Search<'a, D> {
     }
 
     fn bytes(&self) -> u64 {
-        let visited = self.visited.bytes();
+        let visited =
+            self.visited.bytes() + (size_of_val(&*self.slept) + self.on_stack.len()) as u64;
         let histories: usize = self.world.tries.iter().map(super::trie::Trie::len).sum();
         let reducer = self.reducer.as_ref().map_or(0, Reducer::bytes);
         visited + self.found.graph.bytes() + histories as u64 * 1_000 + reducer

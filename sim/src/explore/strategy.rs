@@ -179,7 +179,7 @@ impl Chooser {
         choice: Choice,
         place: Option<Place>,
     ) {
-        let touches = self.footprints.number(world.take_footprint());
+        let touches = self.footprints.number(&world.take_footprint());
         if let Some(place) = place {
             self.touched.insert(place, touches);
         }

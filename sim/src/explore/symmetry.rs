@@ -24,8 +24,8 @@ use crate::database::{Database, Renaming};
 pub(crate) struct Symmetry {
     /// Processes of each class, ascending; classes of one are left out.
     classes: Vec<Vec<usize>>,
-    /// Of the members of one class: what is known of each outside of the server and in it.
-    keys: Vec<(u128, u128, usize)>,
+    /// Of the members of one class: what each is sorted by.
+    keys: Vec<Rank>,
     /// The numbers that are being worked out.
     naming: Naming,
     /// All numbers that states were known by.
@@ -35,6 +35,25 @@ pub(crate) struct Symmetry {
     present: u32,
     met: Met,
     alone: Alone,
+}
+
+/// A colour and a process in one word that sorts by the colour. Colours that look equal in it and are not
+/// cost states, nothing else.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank(u64);
+
+impl Rank {
+    fn new(colour: u128, process: usize) -> Rank {
+        Rank((colour >> 64) as u64 & !0xff | process as u64)
+    }
+
+    fn process(self) -> usize {
+        usize::from(self.0 as u8)
+    }
+
+    fn looks_like(&self, other: &Rank) -> bool {
+        self.0 >> 8 == other.0 >> 8
+    }
 }
 
 /// What states are known by that were met lately, by their own fingerprints: most steps lead to a
@@ -226,19 +245,23 @@ impl Symmetry {
     fn work_out<D: Database>(&mut self, world: &mut World<D>, own: u128) -> u128 {
         for class in &self.classes {
             self.keys.clear();
-            let own = |process: &usize| (world.colour(*process), 0, *process);
+            let own = |process: &usize| Rank::new(world.colour(*process), *process);
             self.keys.extend(class.iter().map(own));
-            for at in 0..self.keys.len() {
-                let (own, _, process) = self.keys[at];
-                let mut others = self.keys.iter();
-                // Only who looks like another one from outside is looked at in the server.
-                if others.any(|(colour, _, other)| *colour == own && *other != process) {
-                    self.keys[at].1 = world.server_colour(process, &mut self.alone);
-                }
-            }
             self.keys.sort_unstable();
-            for (place, (.., process)) in class.iter().zip(&self.keys) {
-                self.naming.process[*process] = *place as u8;
+            // Only who looks like another one from outside is looked at in the server.
+            for alike in self
+                .keys
+                .chunk_by_mut(Rank::looks_like)
+                .filter(|alike| alike.len() > 1)
+            {
+                for rank in alike.iter_mut() {
+                    let process = rank.process();
+                    *rank = Rank::new(world.server_colour(process, &mut self.alone), process);
+                }
+                alike.sort_unstable();
+            }
+            for (place, rank) in class.iter().zip(&self.keys) {
+                self.naming.process[rank.process()] = *place as u8;
             }
         }
         let Naming { process, line } = &mut self.naming;
@@ -323,12 +346,12 @@ impl<D: Database> World<D> {
         !self.tells_apart
             && !self.db.shows_sessions()
             // Histories are kept by process.
-            && self.serial.is_none()
-            && self.history.is_none()
+            && !self.is_audited()
             && self.monitors.iter().all(|monitor| monitor.is_symmetric())
     }
 
     /// What is known of a process by itself, outside of the server.
+    #[inline]
     fn colour(&self, process: usize) -> u128 {
         let mut sum = self.process_hashes[process];
         if !self.timers.is_empty() {
@@ -368,6 +391,11 @@ impl<D: Database> World<D> {
     /// How the sessions of a process stand in the server.
     fn server_colour(&mut self, process: usize, alone: &mut Alone) -> u128 {
         const OWN_LINE: u64 = 20;
+        if self.has_one_each() {
+            let server = self.server_id(process);
+            let alone = alone.of(self, process, server);
+            return self.db.session_colour(server, alone);
+        }
         let mut sum = 0u128;
         let mut local = 0;
         for at in 0..self.lines.len() {
@@ -378,9 +406,6 @@ impl<D: Database> World<D> {
             let server = self.server_id(at);
             let alone = alone.of(self, process, server);
             let server = self.db.session_colour(server, alone);
-            if self.has_one_each() {
-                return server;
-            }
             let (low, high) = (server as u64, (server >> 64) as u64);
             sum = sum.wrapping_add(mix(OWN_LINE + local, low, high));
         }

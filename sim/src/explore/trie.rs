@@ -71,6 +71,8 @@ pub(crate) struct Node {
     pub(crate) finish: Option<Finish>,
     /// Nothing but a new history: no session was closed, no sleep begins, nothing has ended.
     pub(crate) is_calm: bool,
+    /// If all that is pending is one statement in the first session: its number.
+    pub(crate) only: Option<u32>,
     /// Sessions that the harness opened stand where they stood.
     pub(crate) keeps_places: bool,
     /// Where answers lead that the server gives by number: request, number, history.
@@ -197,6 +199,7 @@ impl Trie {
         }
     }
 
+    #[inline]
     pub(crate) fn node(&self, id: NodeId) -> &Node {
         &self.nodes[id.0 as usize]
     }
@@ -227,6 +230,7 @@ impl Trie {
 
     /// The history of a round that begins with local state `local`, if it is known and the same for
     /// all.
+    #[inline]
     pub(crate) fn plain_root(&self, local: u32) -> Option<NodeId> {
         match self.roots.get(&local) {
             Some(Edge::To(node)) => Some(*node),
@@ -235,7 +239,7 @@ impl Trie {
     }
 
     /// The history after an answer by number, if it is known and the same for all.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn after_known(&self, node: NodeId, request: u32, number: u32) -> Option<NodeId> {
         let known = self.node(node).known.iter();
         let mut found = known.filter(|(r, n, _)| *r == request && *n == number);
@@ -303,6 +307,16 @@ impl Trie {
             is_calm: rest.closed.is_empty() && rest.finish.is_none() && !pending.iter().any(sleeps),
             keeps_places: places.all(|(at, local)| usize::from(*local) == at),
             known: Vec::new(),
+            only: match &pending[..] {
+                [
+                    Pending {
+                        id,
+                        action: Action::Run(0, _),
+                        ..
+                    },
+                ] => Some(*id),
+                _ => None,
+            },
             pending,
             closed: rest.closed.clone(),
             sessions: rest.sessions,
@@ -436,6 +450,7 @@ fn action(ask: &Ask, prepare: Prepare<'_>) -> Action {
 
 impl Node {
     /// The pending request with this number, and its place.
+    #[inline]
     pub(crate) fn find(&self, id: u32) -> Option<(usize, &Pending)> {
         self.pending.iter().enumerate().find(|(_, p)| p.id == id)
     }

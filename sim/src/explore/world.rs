@@ -35,17 +35,8 @@ pub(crate) struct Process {
     pub(crate) phase: Phase,
     /// Rounds begun; counted only if they are bounded.
     pub(crate) rounds: u32,
-}
-
-/// What a process can do next, if that follows from its history and its sessions alone.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Steps {
-    /// It has to be looked for.
-    Unknown,
-    /// Nothing: it is done, or waits.
-    Nothing,
-    /// This.
-    One(Choice),
+    /// [`Node::only`](super::trie::Node::only) of its history, at hand: every state asks for it.
+    pub(crate) only: Option<u32>,
 }
 
 /// What the client's side of a session knows.
@@ -91,14 +82,20 @@ pub(crate) struct Budget {
     pub(crate) cancels: u32,
 }
 
-/// What an entry of the journal puts back.
+/// What a process or a session was, with its place and its hash. Nearly every step changes one; in journals of their
+/// own they are written and put back without asking what they are.
+#[derive(Clone, Copy, Debug)]
+struct Was<T> {
+    at: usize,
+    state: T,
+    hash: u128,
+}
+
+/// What else is put back.
 #[derive(Clone, Debug)]
 enum Old {
-    Process(u8, Process, u128),
-    Line(u8, Line, u128),
     LineAdded,
     Timers(Vec<Timer>),
-    Budget(Budget, u128),
     Monitor(u8, u32),
 }
 
@@ -107,6 +104,12 @@ enum Old {
 pub(crate) struct WorldMark {
     db: Mark,
     journal: usize,
+    processes: usize,
+    lines: usize,
+    /// Kept, so that putting things back computes nothing.
+    hash: u128,
+    budget: Budget,
+    adrift: usize,
     writers: usize,
     serial: usize,
     history: usize,
@@ -203,6 +206,8 @@ pub(crate) struct World<D> {
     pub(super) base: u8,
     pub(super) late: Vec<Request>,
     journal: Vec<Old>,
+    old_processes: Vec<Was<Process>>,
+    old_lines: Vec<Was<Line>>,
     hash: u128,
     /// The hash of the state of each process, whoever is in it; times the factor of its place it is
     /// a part of the hash.
@@ -214,9 +219,6 @@ pub(crate) struct World<D> {
     pub(crate) is_hashed: bool,
     /// How many sessions have lost their client, or their client them.
     pub(super) adrift: usize,
-    /// The choices of each process as they were found last: a step changes those of one process.
-    pub(super) steps: Vec<Steps>,
-    budget_hash: u128,
     /// A time with its part in the fingerprint.
     now_hash: (i64, u128),
     /// Every process was declared with one session.
@@ -317,11 +319,11 @@ impl<D: Database> World<D> {
                 node: NodeId::NONE,
                 phase: Phase::Running,
                 rounds: 0,
+                only: None,
             };
             actors.len()
         ];
         let one_each = actors.iter().all(|actor| actor.sessions == 1);
-        let count = actors.len();
         let mut world = World {
             db,
             actors,
@@ -346,14 +348,14 @@ impl<D: Database> World<D> {
             base: base.unwrap_or(0),
             late: Vec::new(),
             journal: Vec::new(),
+            old_processes: Vec::new(),
+            old_lines: Vec::new(),
             hash: 0,
             process_hashes: Vec::new(),
             factors: Vec::new(),
             line_hashes: Vec::new(),
             is_hashed: true,
             adrift: 0,
-            steps: vec![Steps::Unknown; count],
-            budget_hash: 0,
             now_hash: (0, mix(NOW, 0, 0)),
             one_each,
             happened: Happened::default(),
@@ -401,6 +403,7 @@ impl<D: Database> World<D> {
     }
 
     /// The number of a session in the server.
+    #[inline]
     pub(super) fn server_id(&self, line: usize) -> SessionId {
         SessionId(self.base + line as u8)
     }
@@ -408,6 +411,15 @@ impl<D: Database> World<D> {
     /// A session of the server as numbered here.
     pub(super) fn line_of(&self, session: SessionId) -> usize {
         usize::from(session.0 - self.base)
+    }
+
+    /// Where the sessions of a process are among those of all; others may lie between them.
+    #[inline]
+    pub(super) fn lines_around(&self, process: usize) -> std::ops::Range<usize> {
+        match self.has_one_each() {
+            true => process..process + 1,
+            false => 0..self.lines.len(),
+        }
     }
 
     /// The session that a process knows by its local number: the newest one, since a lost session
@@ -423,6 +435,7 @@ impl<D: Database> World<D> {
             .expect("a process asks only on its own sessions")
     }
 
+    #[inline]
     pub(crate) fn node(&self, process: usize) -> &super::trie::Node {
         self.tries[self.actors[process].trie].node(self.processes[process].node)
     }
@@ -438,6 +451,7 @@ impl<D: Database> World<D> {
     }
 
     /// The process that acts in a choice.
+    #[inline]
     pub(crate) fn process_of(&self, choice: Choice) -> Option<usize> {
         match choice {
             Choice::Step(ProcessId(p), _)
@@ -459,16 +473,23 @@ impl<D: Database> World<D> {
         }
     }
 
+    #[inline]
     pub(crate) fn mark(&self) -> WorldMark {
         WorldMark {
             db: self.db.mark(),
             journal: self.journal.len(),
+            processes: self.old_processes.len(),
+            lines: self.old_lines.len(),
+            hash: self.hash,
+            budget: self.budget,
+            adrift: self.adrift,
             writers: self.contention.writers.len(),
             serial: self.serial.as_ref().map_or(0, |serial| serial.mark()),
             history: self.history.as_ref().map_or(0, |history| history.mark()),
         }
     }
 
+    #[inline]
     pub(crate) fn undo_to(&mut self, mark: WorldMark) {
         self.db.undo_to(mark.db);
         self.contention.writers.truncate(mark.writers);
@@ -478,26 +499,29 @@ impl<D: Database> World<D> {
         if let Some(history) = &mut self.history {
             history.undo_to(mark.history);
         }
+        self.hash = mark.hash;
+        self.budget = mark.budget;
+        self.adrift = mark.adrift;
+        for was in self.old_processes[mark.processes..].iter().rev() {
+            self.processes[was.at] = was.state;
+            self.process_hashes[was.at] = was.hash;
+        }
+        self.old_processes.truncate(mark.processes);
+        // Before the sessions go that were added.
+        for was in self.old_lines[mark.lines..].iter().rev() {
+            self.lines[was.at] = was.state;
+            self.line_hashes[was.at] = was.hash;
+        }
+        self.old_lines.truncate(mark.lines);
         while self.journal.len() > mark.journal {
             let Some(old) = self.journal.pop() else { break };
             match old {
-                Old::Process(at, old, hash) => {
-                    self.put_process(usize::from(at), old, hash);
-                }
-                Old::Line(at, old, hash) => {
-                    self.put_line(usize::from(at), old, hash);
-                }
                 Old::LineAdded => {
-                    let hash = self.line_hashes.pop().unwrap_or(0);
-                    self.hash = self.hash.wrapping_sub(hash);
+                    self.line_hashes.pop();
                     self.lines.pop();
-                    self.steps.fill(Steps::Unknown);
                 }
                 Old::Timers(old) => self.timers = old,
-                Old::Budget(old, hash) => {
-                    self.put_budget(old, hash);
-                }
-                Old::Monitor(at, old) => self.put_monitor(usize::from(at), old),
+                Old::Monitor(at, old) => self.monitor_states[usize::from(at)] = old,
             }
         }
     }
@@ -505,12 +529,16 @@ impl<D: Database> World<D> {
     /// From now on the server may look up what it did before, or not any more. Whoever follows the rows that
     /// statements read and write must see every statement.
     pub(crate) fn remember(&mut self, memory: Memory) {
-        let sees_rows = self.serial.is_some() || self.history.is_some();
-        let memory = if sees_rows { Memory::Off } else { memory };
+        let memory = if self.is_audited() {
+            Memory::Off
+        } else {
+            memory
+        };
         self.db.remember(memory, self.base + self.lines.len() as u8);
     }
 
     /// The fingerprint of the whole world.
+    #[inline(always)]
     pub(crate) fn fingerprint(&mut self) -> u128 {
         debug_assert!(
             self.is_hashed,
@@ -597,8 +625,7 @@ impl<D: Database> World<D> {
 
     /// Computes the hash of everything outside of the server.
     fn hash_anew(&mut self) {
-        self.budget_hash = self.budget.hash();
-        let mut sum = self.budget_hash;
+        let mut sum = self.budget.hash();
         self.process_hashes = self.processes.iter().map(Process::hash).collect();
         // Random ones: no two ways to distribute states over places have the same sum.
         let places = 0..self.processes.len() as u64;
@@ -617,61 +644,44 @@ impl<D: Database> World<D> {
         self.hash = sum;
     }
 
-    /// Puts a process into a state whose hash is known. Returns the old hash.
+    /// A part of the hash is replaced.
     #[inline]
-    fn put_process(&mut self, at: usize, new: Process, hash: u128) -> u128 {
-        self.processes[at] = new;
-        self.steps[at] = Steps::Unknown;
-        let old = std::mem::replace(&mut self.process_hashes[at], hash);
-        let change = hash.wrapping_sub(old).wrapping_mul(self.factors[at]);
-        self.hash = self.hash.wrapping_add(change);
-        old
+    fn rehash(&mut self, old: u128, new: u128) {
+        self.hash = self.hash.wrapping_sub(old).wrapping_add(new);
     }
 
-    /// As [`put_process`](Self::put_process), of a session.
-    #[inline]
-    fn put_line(&mut self, at: usize, new: Line, hash: u128) -> u128 {
-        let before = std::mem::replace(&mut self.lines[at], new);
-        self.adrift -= usize::from(before.client != Client::Open);
-        self.adrift += usize::from(new.client != Client::Open);
-        self.steps[usize::from(new.process)] = Steps::Unknown;
-        let old = std::mem::replace(&mut self.line_hashes[at], hash);
-        self.hash = self.hash.wrapping_sub(old).wrapping_add(hash);
-        old
-    }
-
-    fn put_budget(&mut self, new: Budget, hash: u128) -> u128 {
-        self.budget = new;
-        self.steps.fill(Steps::Unknown);
-        let old = std::mem::replace(&mut self.budget_hash, hash);
-        self.hash = self.hash.wrapping_sub(old).wrapping_add(hash);
-        old
-    }
-
-    fn put_monitor(&mut self, at: usize, new: u32) {
-        let old = std::mem::replace(&mut self.monitor_states[at], new);
-        let hash = |state: u32| mix(MONITOR, at as u64, u64::from(state));
-        self.hash = self.hash.wrapping_sub(hash(old));
-        self.hash = self.hash.wrapping_add(hash(new));
-    }
-
+    #[inline(always)]
     pub(super) fn set_process(&mut self, at: usize, new: Process) {
-        let old = self.processes[at];
-        if old != new {
-            let hash = match self.is_hashed {
-                true => new.hash(),
-                false => 0,
-            };
-            let hash = self.put_process(at, new, hash);
-            self.journal.push(Old::Process(at as u8, old, hash));
+        let before = self.process_hashes[at];
+        self.old_processes.push(Was {
+            at,
+            state: self.processes[at],
+            hash: before,
+        });
+        self.processes[at] = new;
+        if self.is_hashed {
+            let hash = new.hash();
+            self.process_hashes[at] = hash;
+            let change = hash.wrapping_sub(before).wrapping_mul(self.factors[at]);
+            self.hash = self.hash.wrapping_add(change);
         }
     }
 
+    #[inline(always)]
     pub(super) fn set_line(&mut self, at: usize, new: Line) {
-        let old = self.lines[at];
+        let (old, before) = (self.lines[at], self.line_hashes[at]);
         if old != new {
-            let hash = self.put_line(at, new, new.hash(at));
-            self.journal.push(Old::Line(at as u8, old, hash));
+            let hash = new.hash(at);
+            self.lines[at] = new;
+            self.line_hashes[at] = hash;
+            self.adrift -= usize::from(old.client != Client::Open);
+            self.adrift += usize::from(new.client != Client::Open);
+            self.rehash(before, hash);
+            self.old_lines.push(Was {
+                at,
+                state: old,
+                hash: before,
+            });
         }
     }
 
@@ -682,7 +692,6 @@ impl<D: Database> World<D> {
         self.hash = self.hash.wrapping_add(hash);
         self.line_hashes.push(hash);
         self.lines.push(line);
-        self.steps.fill(Steps::Unknown);
     }
 
     pub(super) fn set_timers(&mut self, timers: Vec<Timer>) {
@@ -693,17 +702,19 @@ impl<D: Database> World<D> {
         }
     }
 
+    #[inline(always)]
     pub(super) fn set_budget(&mut self, new: Budget) {
-        let old = self.budget;
-        let hash = self.put_budget(new, new.hash());
-        self.journal.push(Old::Budget(old, hash));
+        self.rehash(self.budget.hash(), new.hash());
+        self.budget = new;
     }
 
     pub(super) fn set_monitor(&mut self, at: usize, new: u32) {
         let old = self.monitor_states[at];
         if old != new {
             self.journal.push(Old::Monitor(at as u8, old));
-            self.put_monitor(at, new);
+            self.monitor_states[at] = new;
+            let hash = |state: u32| mix(MONITOR, at as u64, u64::from(state));
+            self.rehash(hash(old), hash(new));
         }
     }
 }
@@ -717,7 +728,7 @@ impl Timer {
 }
 
 impl Process {
-    #[inline]
+    #[inline(always)]
     fn hash(&self) -> u128 {
         let state = u64::from(self.node.0) << 8 | self.phase as u64;
         mix(PROCESS << 32, state, u64::from(self.rounds))
@@ -746,10 +757,22 @@ impl Line {
 }
 
 impl Budget {
+    /// Each count times a random factor, so that spending one is a subtraction.
+    #[inline(always)]
     fn hash(&self) -> u128 {
-        let a = u64::from(self.crashes) << 32 | u64::from(self.kills);
-        let b = u64::from(self.losses) << 32 | u64::from(self.clock);
-        mix(BUDGET << 32 | u64::from(self.cancels), a, b)
+        let counts = [
+            self.crashes,
+            self.kills,
+            self.losses,
+            self.clock,
+            self.cancels,
+        ];
+        let part = |kind: usize| mix(BUDGET, kind as u64, 0).wrapping_mul(counts[kind].into());
+        part(0)
+            .wrapping_add(part(1))
+            .wrapping_add(part(2))
+            .wrapping_add(part(3))
+            .wrapping_add(part(4))
     }
 }
 
