@@ -1,7 +1,9 @@
 //! The same workload in stateright, shuttle, loom and Rowlock, in one run: N workers empty a table of
 //! M rows, with crashes.
 //!
-//! `cargo bench -p rowlock-benches --features rivals --bench side_by_side [-- PAIRS]`
+//! `cargo bench -p rowlock-benches --features rivals --bench side_by_side [-- [TABLE].. [PAIRS]]`
+//!
+//! The tables are `states`, `ratios` and `executions`; all, if none is named.
 //!
 //! Times are processor time of the whole process. What is compared is run in turn, pair by pair, and
 //! the ratio given is the median over the pairs, so that other programs on the machine disturb both
@@ -11,14 +13,16 @@ mod model;
 mod threads;
 
 use std::ops::ControlFlow;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitCode};
+use std::time::Duration;
 
 use model::Size;
+use rowlock::sim::database::Database;
 use rowlock::sim::explore::Random;
 use rowlock::sim::toy::{self, Toy};
 use rowlock::{Bounds, Explorer, Reductions, Verdict};
 use rowlock_benches::queue_sql;
+use rustix::time::{ClockId, clock_gettime};
 
 /// A way to exhaust the workload; gives states and transitions.
 #[derive(Clone, Copy)]
@@ -91,40 +95,40 @@ fn sql(size: Size, reductions: Reductions) -> (u64, u64) {
     (found.counts.states, found.counts.transitions)
 }
 
-/// Processor time of this process so far, all its threads included; where the system does not say,
-/// the time since `begin`.
-fn processor_time(begin: Instant) -> Duration {
-    let ticks = || {
-        let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-        let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-        let user: u64 = fields.get(11)?.parse().ok()?;
-        let system: u64 = fields.get(12)?.parse().ok()?;
-        Some(user + system)
+/// What `work` gives, and its seconds of processor time, all threads included.
+fn timed<T>(work: impl FnOnce() -> T) -> (T, f64) {
+    let now = || {
+        let time = clock_gettime(ClockId::ProcessCPUTime);
+        time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
     };
-    // A hundred ticks are a second on every Linux.
-    ticks().map_or_else(
-        || begin.elapsed(),
-        |ticks| Duration::from_millis(ticks * 10),
-    )
+    let start = now();
+    (work(), now() - start)
 }
 
-/// Seconds of one run, from as many as take a fifth of a second.
-fn seconds(begin: Instant, way: Way, size: Size) -> f64 {
-    let start = processor_time(begin);
-    let mut runs = 0u32;
-    loop {
-        (way.exhaust)(size);
-        runs += 1;
-        let taken = processor_time(begin) - start;
-        if taken > Duration::from_millis(200) {
-            return taken.as_secs_f64() / f64::from(runs);
-        }
+/// A time is the mean of as many runs as take so many seconds.
+const LEAST_SECONDS: f64 = 0.2;
+
+/// Seconds of one run.
+fn seconds(way: Way, size: Size) -> f64 {
+    let (mut runs, mut taken) = (0.0, 0.0);
+    while taken < LEAST_SECONDS {
+        taken += timed(|| (way.exhaust)(size)).1;
+        runs += 1.0;
     }
+    taken / runs
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
+fn median(values: &[f64]) -> f64 {
+    let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+    values[values.len() / 2].midpoint(values[(values.len() - 1) / 2])
+}
+
+/// Three cells: median, least, most.
+fn spread(values: &[f64]) -> String {
+    let least = values.iter().copied().fold(f64::MAX, f64::min);
+    let most = values.iter().copied().fold(0.0, f64::max);
+    format!("{:.2} | {least:.2} | {most:.2}", median(values))
 }
 
 fn way(name: &str) -> Way {
@@ -132,50 +136,63 @@ fn way(name: &str) -> Way {
     *found.expect("ways are named as in the table")
 }
 
-/// The peak of memory that one run takes in a process of its own, in MiB.
-fn memory(way: Way, size: Size) -> Option<f64> {
-    let me = std::env::current_exe().ok()?;
-    let Size {
-        workers,
-        rows,
-        crashes,
-    } = size;
-    let output = Command::new(me)
-        .args(["--peak", way.name])
-        .args([workers, rows, usize::from(crashes)].map(|n| n.to_string()))
-        .output()
-        .ok()?;
-    let kib: f64 = String::from_utf8(output.stdout).ok()?.trim().parse().ok()?;
-    Some(kib / 1024.0)
-}
-
-/// In the process of its own: runs and prints the peak in KiB.
-fn print_peak(args: &[String]) {
+/// Prints one line of the table of states. Runs in a process of its own, whose peak of memory is that of the search.
+fn alone(args: &[String]) {
     let number = |at: usize| args[at].parse::<usize>().expect("a number");
-    let size = Size {
-        workers: number(1),
-        rows: number(2),
-        crashes: number(3) as u8,
-    };
-    (way(&args[0]).exhaust)(size);
+    let (way, size) = (way(&args[0]), size(number(1), number(2), number(3) as u8));
+    let ((states, transitions), first) = timed(|| (way.exhaust)(size));
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    println!("{}", peak.unwrap_or("0 kB").trim().trim_end_matches(" kB"));
+    let kib = peak.and_then(|peak| peak.trim().trim_end_matches(" kB").parse::<f64>().ok());
+    let peak = kib.map_or("?".to_owned(), |kib| format!("{:.0}", kib / 1024.0));
+    // The first run also pays for what a process does once.
+    let time = if first < 10.0 * LEAST_SECONDS {
+        seconds(way, size)
+    } else {
+        first
+    };
+    println!(
+        "| {size} | {} | {states} | {transitions} | {:.2} | {:.2} | {peak} |",
+        way.name,
+        time * 1e3,
+        states as f64 / time / 1e6
+    );
 }
 
-fn main() {
+fn main() -> ExitCode {
     let args: Vec<String> = std::env::args()
         .skip(1)
         .filter(|a| a != "--bench")
         .collect();
-    if args.first().is_some_and(|arg| arg == "--peak") {
-        return print_peak(&args[1..]);
+    if args.first().is_some_and(|arg| arg == "--alone") {
+        alone(&args[1..]);
+        return ExitCode::SUCCESS;
     }
-    let pairs = args.first().and_then(|arg| arg.parse().ok()).unwrap_or(10);
-    let begin = Instant::now();
-    exhaustive(begin);
-    ratios(begin, pairs);
-    executions(begin);
+    let (mut pairs, mut tables) = (10, Vec::new());
+    for arg in &args {
+        match (arg.as_str(), arg.parse()) {
+            (table @ ("states" | "ratios" | "executions"), _) => tables.push(table),
+            (_, Ok(number @ 1..)) => pairs = number,
+            _ => {
+                eprintln!(
+                    "`{arg}` is no number of pairs and no table (states, ratios, executions)"
+                );
+                return ExitCode::from(2);
+            }
+        }
+    }
+    let wanted = |table| tables.is_empty() || tables.contains(&table);
+    if wanted("states") {
+        exhaustive();
+    }
+    if wanted("ratios") {
+        ratios(pairs);
+    }
+    if wanted("executions") {
+        at_random(pairs);
+        under_loom();
+    }
+    ExitCode::SUCCESS
 }
 
 const SIZES: [Size; 4] = [size(4, 4, 0), size(5, 4, 0), size(5, 4, 1), size(5, 4, 2)];
@@ -188,7 +205,7 @@ const fn size(workers: usize, rows: usize, crashes: u8) -> Size {
     }
 }
 
-fn exhaustive(begin: Instant) {
+fn exhaustive() {
     println!("everything explored, one thread\n");
     println!("| workers, rows, crashes | by | states | transitions | ms | M states/s | MiB |");
     println!("| --- | --- | --- | --- | --- | --- | --- |");
@@ -197,23 +214,17 @@ fn exhaustive(begin: Instant) {
             if way.name == "rowlock-sql" && size.crashes > 1 {
                 continue;
             }
-            let (states, transitions) = (way.exhaust)(size);
-            let time = seconds(begin, way, size);
-            let peak = memory(way, size).map_or("?".to_owned(), |peak| format!("{peak:.0}"));
-            println!(
-                "| {},{},{} | {} | {states} | {transitions} | {:.2} | {:.2} | {peak} |",
-                size.workers,
-                size.rows,
-                size.crashes,
-                way.name,
-                time * 1e3,
-                states as f64 / time / 1e6,
-            );
+            let numbers = [size.workers, size.rows, usize::from(size.crashes)];
+            let status = Command::new(std::env::current_exe().expect("this program is a file"))
+                .args(["--alone", way.name])
+                .args(numbers.map(|n| n.to_string()))
+                .status();
+            assert!(status.expect("it can be started").success());
         }
     }
 }
 
-fn ratios(begin: Instant, pairs: usize) {
+fn ratios(pairs: usize) {
     println!("\nmedian ratio of times over {pairs} pairs; below 1, Rowlock is faster\n");
     println!("| workers, rows, crashes | ratio | median | least | most |");
     println!("| --- | --- | --- | --- | --- |");
@@ -225,81 +236,70 @@ fn ratios(begin: Instant, pairs: usize) {
     ];
     for size in &SIZES[1..] {
         for (ours, theirs) in compared {
-            let pair = || seconds(begin, way(ours), *size) / seconds(begin, way(theirs), *size);
+            let pair = || seconds(way(ours), *size) / seconds(way(theirs), *size);
             let all: Vec<f64> = (0..pairs).map(|_| pair()).collect();
-            let least = all.iter().copied().fold(f64::MAX, f64::min);
-            let most = all.iter().copied().fold(0.0, f64::max);
+            println!("| {size} | {ours} / {theirs} | {} |", spread(&all));
+        }
+    }
+}
+
+/// Executions of one measurement.
+const EXECUTIONS: u64 = 20_000;
+
+/// Random executions; the statements that they took. States are not counted, as in shuttle.
+fn sample(explorer: Explorer<impl Database>) -> u64 {
+    let random = Random {
+        executions: EXECUTIONS,
+        coverage: false,
+        ..Random::default()
+    };
+    let found = explorer.random(random, &mut |_| ControlFlow::Continue(()));
+    let counts = found.expect("it can be run").counts;
+    assert_eq!(counts.executions, EXECUTIONS);
+    counts.statements
+}
+
+fn at_random(pairs: usize) {
+    println!(
+        "\nat random, medians of {pairs} turns; above 1, more statements a second than shuttle\n"
+    );
+    println!(
+        "| workers, rows, crashes | by | executions/s | M statements/s | by shuttle's | least | most |"
+    );
+    println!("| --- | --- | --- | --- | --- | --- | --- |");
+    for size in [size(3, 2, 0), size(4, 3, 0), size(5, 4, 0)] {
+        let turn = |_| {
+            [
+                timed(|| threads::shuttle_random(size, EXECUTIONS as usize)),
+                timed(|| sample(toy_workers(size))),
+                timed(|| sample(queue_sql(size.workers, size.rows))),
+            ]
+        };
+        let turns: Vec<_> = (0..pairs).map(turn).collect();
+        let rate = |(statements, time): (u64, f64)| statements as f64 / time;
+        for (at, by) in ["shuttle", "rowlock-toy", "rowlock-sql"].iter().enumerate() {
+            let times: Vec<f64> = turns.iter().map(|turn| turn[at].1).collect();
+            let rates: Vec<f64> = turns.iter().map(|turn| rate(turn[at])).collect();
+            let ratios: Vec<f64> = turns
+                .iter()
+                .map(|turn| rate(turn[at]) / rate(turn[0]))
+                .collect();
             println!(
-                "| {},{},{} | {ours} / {theirs} | {:.2} | {least:.2} | {most:.2} |",
-                size.workers,
-                size.rows,
-                size.crashes,
-                median(all),
+                "| {size} | {by} | {:.0} | {:.2} | {} |",
+                EXECUTIONS as f64 / median(&times),
+                median(&rates) / 1e6,
+                spread(&ratios)
             );
         }
     }
 }
 
-fn executions(begin: Instant) {
-    println!("\nexecutions\n");
-    println!("| workers, rows | by | executions | executions/s | M statements/s |");
-    println!("| --- | --- | --- | --- | --- |");
-    let line = |size: Size, by: &str, runs: u64, statements: Option<u64>, time: f64| {
-        println!(
-            "| {},{} | {by} | {runs} | {:.0} | {} |",
-            size.workers,
-            size.rows,
-            runs as f64 / time,
-            statements.map_or("-".to_owned(), |n| format!("{:.2}", n as f64 / time / 1e6)),
-        );
-    };
-    for size in [size(3, 2, 0), size(4, 3, 0), size(5, 4, 0)] {
-        let start = processor_time(begin);
-        let statements = threads::shuttle_random(size, 20_000);
-        let time = (processor_time(begin) - start).as_secs_f64();
-        line(size, "shuttle, random", 20_000, Some(statements), time);
-        // Shuttle counts no states either.
-        let random = |executions| Random {
-            seed: 1,
-            executions,
-            coverage: false,
-            ..Random::default()
-        };
-        let start = processor_time(begin);
-        let found = toy_workers(size).random(random(200_000), &mut |_| ControlFlow::Continue(()));
-        let counts = found.expect("it can be run").counts;
-        let time = (processor_time(begin) - start).as_secs_f64();
-        let statements = Some(counts.statements);
-        line(
-            size,
-            "rowlock-toy, random",
-            counts.executions,
-            statements,
-            time,
-        );
-        let start = processor_time(begin);
-        let explorer = queue_sql(size.workers, size.rows);
-        let found = explorer.random(random(20_000), &mut |_| ControlFlow::Continue(()));
-        let counts = found.expect("it can be run").counts;
-        let time = (processor_time(begin) - start).as_secs_f64();
-        let statements = Some(counts.statements);
-        line(
-            size,
-            "rowlock-sql, random",
-            counts.executions,
-            statements,
-            time,
-        );
-    }
+fn under_loom() {
+    println!("\nloom, execution by execution\n");
+    println!("| workers, rows, crashes | executions | all of them | executions/s |");
+    println!("| --- | --- | --- | --- |");
     for size in [size(2, 1, 0), size(2, 2, 0), size(3, 1, 0)] {
-        let start = processor_time(begin);
-        let (runs, all) = threads::loom_exhaust(size, Duration::from_secs(20));
-        let time = (processor_time(begin) - start).as_secs_f64();
-        let by = if all {
-            "loom, every one"
-        } else {
-            "loom, cut off"
-        };
-        line(size, by, runs, None, time);
+        let ((runs, all), time) = timed(|| threads::loom_exhaust(size, Duration::from_secs(20)));
+        println!("| {size} | {runs} | {all} | {:.0} |", runs as f64 / time);
     }
 }

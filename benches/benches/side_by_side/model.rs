@@ -13,6 +13,12 @@ pub(crate) struct Size {
     pub(crate) crashes: u8,
 }
 
+impl std::fmt::Display for Size {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{},{},{}", self.workers, self.rows, self.crashes)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Status {
     Pending,
