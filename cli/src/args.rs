@@ -169,6 +169,9 @@ pub(crate) struct Check {
     /// Run this many random schedules instead of exploring all of them
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) random: Option<u64>,
+    /// Do that with so many seeds, from --seed on; --jobs runs them at the same time
+    #[arg(long, value_name = "N", requires = "random", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) seeds: Option<u16>,
     /// Who goes on in a random schedule: uniform, pct (or pct:DEPTH), pos or urw
     #[arg(
         long,

@@ -19,6 +19,8 @@ pub(crate) struct Check {
     pub(crate) limits: Limits,
     pub(crate) reductions: Reductions,
     pub(crate) seed: u64,
+    /// With how many seeds each case is run, if it is named by them.
+    pub(crate) seeds: Option<u16>,
     pub(crate) random: Option<u64>,
     pub(crate) strategy: Strategy,
     /// Whether the states that random schedules meet are counted.
@@ -65,6 +67,7 @@ impl Check {
             limits: limits(&args.limits)?,
             reductions: reductions(&args.reduce)?,
             seed: args.seed,
+            seeds: args.seeds,
             random: args.random,
             strategy: strategy(&args.strategy)?,
             coverage: !args.no_coverage,

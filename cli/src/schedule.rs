@@ -54,6 +54,7 @@ pub(crate) fn file_name(case: &Named) -> String {
     parts.extend(case.variant.clone());
     parts.push(case.database.to_string());
     parts.push(case.isolation.to_string());
+    parts.extend(case.seed.map(|seed| format!("seed-{seed}")));
     let name = parts.join("-");
     let safe = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
     format!("{}.schedule", name.chars().map(safe).collect::<String>())

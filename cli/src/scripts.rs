@@ -30,6 +30,7 @@ pub(crate) fn named(scenario: &Scenario, case: &Case) -> Named {
         variant: (!case.variant.is_empty()).then(|| case.variant.to_string()),
         database: case.database,
         isolation: case.isolation,
+        seed: None,
     }
 }
 
@@ -54,6 +55,7 @@ pub(crate) fn items<'a>(loaded: &'a [Loaded], narrow: &Narrow, names: &[String])
                             variant: None,
                             database: file.database,
                             isolation: file.isolation,
+                            seed: None,
                         },
                         name: "schedule".to_owned(),
                         script: Script::File(file),

@@ -177,3 +177,35 @@ fn cases_at_the_same_time_come_out_in_the_same_bytes() {
     assert!(one.0.lines().count() > 20, "{}", one.0);
     assert_eq!(one, four);
 }
+
+#[test]
+fn seeds_at_the_same_time_come_to_what_each_does_alone() {
+    let scenario = folder("seeds").join("pass.toml");
+    fs::write(&scenario, SCENARIO).expect("written");
+    let common = [
+        "check",
+        scenario.to_str().expect("text"),
+        "--format",
+        "json",
+        "--random",
+        "20",
+    ];
+    let cases = |more: &[&str]| -> Vec<serde_json::Value> {
+        let (text, code) = run(&[&common, more].concat());
+        assert_eq!(code, Some(0), "{text}");
+        let lines = text
+            .lines()
+            .map(|line| serde_json::from_str(line).expect("JSON"));
+        lines
+            .filter(|line: &serde_json::Value| line["type"] == "case")
+            .collect()
+    };
+    let together = cases(&["--seed", "5", "--seeds", "3", "--jobs", "2"]);
+    assert_eq!(together.len(), 3);
+    for (case, seed) in together.iter().zip(5..) {
+        let mut alone = cases(&["--seed", &format!("{seed}")]).remove(0);
+        alone["seed"] = serde_json::json!(seed);
+        assert_eq!(*case, alone);
+    }
+    assert_ne!(together[0]["found"], together[1]["found"]);
+}

@@ -53,6 +53,8 @@ pub(crate) struct CaseKeys<'a> {
     variant: Option<&'a str>,
     database: &'static str,
     isolation: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seed: Option<u64>,
 }
 
 impl<'a> CaseKeys<'a> {
@@ -62,6 +64,7 @@ impl<'a> CaseKeys<'a> {
             variant: case.variant.as_deref(),
             database: case.database.name(),
             isolation: case.isolation.name(),
+            seed: case.seed,
         }
     }
 }
@@ -381,6 +384,7 @@ mod tests {
                 variant: None,
                 database: Dialect::Postgres,
                 isolation: Isolation::ReadCommitted,
+                seed: None,
             },
             expected: "holds".into(),
             found: "x".into(),

@@ -366,6 +366,7 @@ mod tests {
                 variant: None,
                 database: Dialect::Postgres,
                 isolation: Isolation::ReadCommitted,
+                seed: None,
             },
             schedule: "as reported".into(),
             replay: Replay {

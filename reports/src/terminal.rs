@@ -25,14 +25,20 @@ pub struct Case {
     pub database: Dialect,
     /// The isolation level.
     pub isolation: Isolation,
+    /// The seed of its random schedules, where it is run with several.
+    pub seed: Option<u64>,
 }
 
 impl Case {
-    /// `file (variant)`.
+    /// `file (variant)`, or `file (variant) seed 7`.
     pub fn name(&self) -> String {
-        match &self.variant {
+        let name = match &self.variant {
             Some(variant) => format!("{} ({variant})", self.file),
             None => self.file.clone(),
+        };
+        match self.seed {
+            Some(seed) => format!("{name} seed {seed}"),
+            None => name,
         }
     }
 
@@ -328,6 +334,7 @@ mod tests {
                 variant: Some("fixed".into()),
                 database: Dialect::Postgres,
                 isolation: Isolation::ReadCommitted,
+                seed: None,
             },
             expected: expected.into(),
             found: verdict.to_string(),

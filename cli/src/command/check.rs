@@ -32,7 +32,7 @@ pub(crate) fn run(mut config: config::Check, output: &Output) -> Result<Exit, Fa
     let scenarios = input::scenarios(&config.paths, &config.narrow.isolations)?;
     let databases = scenarios.iter().flat_map(|s| &s.cases).map(|c| c.database);
     stages::only_simulated(&mut config.narrow, databases, output);
-    let cases = meant(&scenarios, &config.narrow);
+    let cases = with_seeds(meant(&scenarios, &config.narrow), &config);
     if cases.is_empty() {
         return Err(Failure::Usage(
             "no case is left to check; `rowlock list` shows what there is".to_owned(),
@@ -74,6 +74,7 @@ pub(crate) fn run(mut config: config::Check, output: &Output) -> Result<Exit, Fa
 }
 
 /// A case that is meant, with its scenario.
+#[derive(Clone)]
 struct Meant<'a> {
     scenario: &'a Scenario,
     case: &'a Case,
@@ -91,6 +92,41 @@ fn meant<'a>(scenarios: &'a [Scenario], narrow: &config::Narrow) -> Vec<Meant<'a
             named: named(scenario, case),
         })
         .collect()
+}
+
+/// Each case that is explored once for each seed.
+fn with_seeds<'a>(cases: Vec<Meant<'a>>, config: &config::Check) -> Vec<Meant<'a>> {
+    let Some(seeds) = config.seeds else {
+        return cases;
+    };
+    let mut all = Vec::new();
+    for mut meant in cases {
+        if meant.case.processes.is_empty() {
+            all.push(meant);
+            continue;
+        }
+        for nth in 0..seeds {
+            meant.named.seed = Some(config.seed.wrapping_add(nth.into()));
+            all.push(meant.clone());
+        }
+    }
+    all
+}
+
+/// How a case is explored.
+fn mode(config: &config::Check, meant: &Meant<'_>) -> Mode {
+    Mode {
+        limits: config.limits.clone(),
+        reductions: config.reductions,
+        seed: meant.named.seed.unwrap_or(config.seed),
+        random: config.random,
+        strategy: config.strategy,
+        coverage: config.coverage,
+        guarantees: config.guarantees.clone(),
+        anytime: config.anytime,
+        run_by_run: config.run_by_run,
+        checkpoint: config.checkpoint.clone(),
+    }
 }
 
 /// A run under way.
@@ -127,6 +163,14 @@ impl Check<'_> {
     }
 
     fn all_pinned(&mut self, meant: &Meant<'_>) -> Result<(), Failure> {
+        // They are the same with every seed.
+        if meant
+            .named
+            .seed
+            .is_some_and(|seed| seed != self.config.seed)
+        {
+            return Ok(());
+        }
         for item in pinned(meant.scenario, meant.case, &[]) {
             self.pinned(&item)?;
         }
@@ -172,26 +216,16 @@ impl Check<'_> {
         Ok(())
     }
 
-    fn mode(&self) -> Mode {
-        Mode {
-            limits: self.config.limits.clone(),
-            reductions: self.config.reductions,
-            seed: self.config.seed,
-            random: self.config.random,
-            strategy: self.config.strategy,
-            coverage: self.config.coverage,
-            guarantees: self.config.guarantees.clone(),
-            anytime: self.config.anytime,
-            run_by_run: self.config.run_by_run,
-            checkpoint: self.config.checkpoint.clone(),
-        }
-    }
-
     /// Explores a case now.
     fn explore(&self, meant: &Meant<'_>) -> (Explored, Duration) {
         let start = Instant::now();
         let progress = ProgressLine::new(self.output, &meant.named.name());
-        let explored = explore(meant.scenario, meant.case, &self.mode(), &progress);
+        let explored = explore(
+            meant.scenario,
+            meant.case,
+            &mode(self.config, meant),
+            &progress,
+        );
         (explored, start.elapsed())
     }
 
@@ -210,12 +244,12 @@ impl Check<'_> {
     /// many it came to before it was interrupted.
     fn at_once(&mut self, cases: &[Meant<'_>]) -> Result<usize, Failure> {
         let jobs = self.config.jobs.min(cases.len());
-        let mode = self.mode();
+        let config = self.config;
         let next = AtomicUsize::new(0);
         let (sender, done) = mpsc::channel();
         thread::scope(|scope| {
             for _ in 0..jobs {
-                let (sender, next, mode) = (sender.clone(), &next, &mode);
+                let (sender, next) = (sender.clone(), &next);
                 scope.spawn(move || {
                     while !interrupt::asked() {
                         let at = next.fetch_add(1, Ordering::Relaxed);
@@ -223,7 +257,7 @@ impl Check<'_> {
                         let start = Instant::now();
                         let explored = (!meant.case.processes.is_empty()).then(|| {
                             let silent = ProgressLine::silent();
-                            explore(meant.scenario, meant.case, mode, &silent)
+                            explore(meant.scenario, meant.case, &mode(config, meant), &silent)
                         });
                         if sender.send((at, explored, start.elapsed())).is_err() {
                             break;

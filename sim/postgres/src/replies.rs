@@ -67,3 +67,52 @@ fn is_same(known: &Reply, reply: &Reply) -> bool {
         && same(columns, &reply.columns)
         && same(notices, &reply.notices)
 }
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::{Column, Notice, Value};
+
+    use super::*;
+
+    /// Replies of which each differs from the first in one part. They share no memory with those of another call.
+    fn replies() -> [Reply; 6] {
+        let mut replies = [(); 6].map(|()| Reply::tag("SELECT"));
+        replies[1].tag = "UPDATE".into();
+        replies[2].affected = 1;
+        replies[3].rows = [[Value::Null].into()].into();
+        replies[4].columns = [Column {
+            name: "a".into(),
+            type_name: "int4".into(),
+        }]
+        .into();
+        replies[5].notices = [Notice {
+            severity: "NOTICE".into(),
+            message: "a".into(),
+        }]
+        .into();
+        replies
+    }
+
+    #[test]
+    fn equal_replies_have_one_number_and_no_others() {
+        let mut known = Replies::default();
+        for _ in 0..2 {
+            for (number, reply) in (0..).zip(replies()) {
+                assert_eq!(known.number(StatementId(3), &reply), Some(number));
+                assert_eq!(*known.get(number), reply);
+            }
+        }
+    }
+
+    #[test]
+    fn a_statement_with_many_replies_takes_no_numbers_from_others() {
+        let mut known = Replies::default();
+        let reply = |affected| Reply {
+            affected,
+            ..Reply::default()
+        };
+        let numbered = (0..100).filter_map(|n| known.number(StatementId(0), &reply(n)));
+        assert_eq!(numbered.count(), MOST_OF_ONE);
+        assert!(known.number(StatementId(1), &reply(99)).is_some());
+    }
+}

@@ -324,7 +324,7 @@ fn random_toy_programs_lose_nothing() {
 #[test]
 fn random_sqlite_programs_lose_nothing() {
     check(
-        quick(150),
+        quick(300),
         rng_of_sqlite(),
         &programs::sqlite::programs(),
         agree,

@@ -686,3 +686,51 @@ impl<O: Object> World<O> {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Object for u32 {
+        type Key = ();
+        type Counters = ();
+
+        fn digest(&self, _: &World<u32>) -> Option<u128> {
+            Some((*self).into())
+        }
+    }
+
+    #[test]
+    fn runs_without_fingerprints_take_no_more_and_more_memory() {
+        let mut world = World::<u32>::new();
+        let kept = world.create(None, 7);
+        let start = world.mark();
+        for _ in 0..1_000 {
+            world.create(None, 1);
+            *world.write(kept) += 1;
+            world.undo_to(start);
+        }
+        assert!(world.dirty.len() < 100, "{}", world.dirty.len());
+        assert_eq!(world.fingerprint(), 7);
+    }
+
+    #[test]
+    fn what_was_undone_stays_as_it_is_for_whoever_shares_it() {
+        let mut world = World::<u32>::new();
+        let slots = [1, 2].map(|n| world.create(None, n));
+        let start = world.mark();
+        *world.write(slots[0]) = 10;
+        *world.write(slots[1]) = 20;
+        let shared = world.share(slots[0]);
+        world.undo_to(start);
+        let mut copy = world.clone();
+        for slot in slots {
+            *world.write(slot) += 100;
+            *copy.write(slot) += 1_000;
+        }
+        assert_eq!(
+            (*shared, world.fingerprint(), copy.fingerprint()),
+            (10, 203, 2_003)
+        );
+    }
+}
