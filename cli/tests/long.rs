@@ -1,5 +1,5 @@
 //! Long searches: killed in the middle, resumed, and with the same result; cases at the same time,
-//! with the same bytes.
+//! with the same bytes; limits; and one verdict in every way to explore.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,6 +25,18 @@ fn run(arguments: &[&str]) -> (String, Option<i32>) {
     let output = rowlock(arguments).output().expect("it runs");
     let text = String::from_utf8(output.stdout).expect("text");
     (text, output.status.code())
+}
+
+/// What is said of each case, which must be as its file expects.
+fn cases(arguments: &[&str]) -> Vec<serde_json::Value> {
+    let (text, code) = run(&[arguments, &["--format", "json"]].concat());
+    assert_eq!(code, Some(0), "{arguments:?}\n{text}");
+    let lines = text
+        .lines()
+        .map(|line| serde_json::from_str(line).expect("JSON"));
+    lines
+        .filter(|line: &serde_json::Value| line["type"] == "case")
+        .collect()
 }
 
 /// Four workers that meet at each statement: a few thousand states.
@@ -182,24 +194,8 @@ fn cases_at_the_same_time_come_out_in_the_same_bytes() {
 fn seeds_at_the_same_time_come_to_what_each_does_alone() {
     let scenario = folder("seeds").join("pass.toml");
     fs::write(&scenario, SCENARIO).expect("written");
-    let common = [
-        "check",
-        scenario.to_str().expect("text"),
-        "--format",
-        "json",
-        "--random",
-        "20",
-    ];
-    let cases = |more: &[&str]| -> Vec<serde_json::Value> {
-        let (text, code) = run(&[&common, more].concat());
-        assert_eq!(code, Some(0), "{text}");
-        let lines = text
-            .lines()
-            .map(|line| serde_json::from_str(line).expect("JSON"));
-        lines
-            .filter(|line: &serde_json::Value| line["type"] == "case")
-            .collect()
-    };
+    let common = ["check", scenario.to_str().expect("text"), "--random", "20"];
+    let cases = |more: &[&str]| cases(&[&common, more].concat());
     let together = cases(&["--seed", "5", "--seeds", "3", "--jobs", "2"]);
     assert_eq!(together.len(), 3);
     for (case, seed) in together.iter().zip(5..) {
@@ -208,4 +204,66 @@ fn seeds_at_the_same_time_come_to_what_each_does_alone() {
         assert_eq!(*case, alone);
     }
     assert_ne!(together[0]["found"], together[1]["found"]);
+}
+
+/// Each of these cases once had a wrong verdict in some way to explore, or stands next to one that had.
+#[test]
+fn every_way_to_explore_comes_to_the_expected_verdict() {
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/ways");
+    let check = ["check", files.to_str().expect("text")];
+    let all = cases(&check);
+    assert!(all.len() > 30);
+    for way in ["--reduce=none", "--anytime", "--run-by-run", "--random=300"] {
+        let found = cases(&[&check[..], &[way]].concat());
+        assert_eq!(found.len(), all.len());
+        for (found, case) in found.iter().zip(&all) {
+            assert_eq!(found["events"], case["events"], "{way}: {case}");
+        }
+    }
+    // And stopped after a few states, to go on from a checkpoint.
+    let checkpoint = folder("ways").join("checkpoint");
+    for case in &all {
+        let of = |key: &str| case[key].as_str().expect("text");
+        let on = format!("sim:{}", of("database"));
+        let one = [
+            "check",
+            of("file"),
+            "--variant",
+            of("variant"),
+            "--on",
+            &on,
+            "--checkpoint",
+            checkpoint.to_str().expect("text"),
+        ];
+        run(&[&one[..], &["--max-states=2"]].concat());
+        assert_eq!(cases(&one)[0]["events"], case["events"], "{case}");
+        let _ = fs::remove_file(&checkpoint);
+    }
+}
+
+#[test]
+fn every_way_to_explore_minds_its_limits() {
+    let scenario = folder("limits").join("pass.toml");
+    let many = SCENARIO
+        .replace("count = 4", "count = 12")
+        .replace("<> 8", "<> 24");
+    fs::write(&scenario, many).expect("written");
+    let scenario = scenario.to_str().expect("text");
+    for way in [
+        "--reduce=none",
+        "--anytime",
+        "--run-by-run",
+        "--random=1000000",
+    ] {
+        let (text, _) = run(&["check", scenario, way, "--max-memory=4K"]);
+        assert!(
+            text.contains("incomplete: 4096 bytes of memory"),
+            "{way}: {text}"
+        );
+    }
+    let (text, _) = run(&["check", scenario, "--random=3", "--max-states=10"]);
+    assert!(
+        text.contains("no estimate") && !text.contains("Chao1"),
+        "{text}"
+    );
 }

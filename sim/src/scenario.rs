@@ -344,6 +344,10 @@ impl Monitor for Watched {
         remark(self.monitor.at_end(state))
     }
 
+    fn judges_ends(&self) -> bool {
+        self.monitor.when() == When::AtEnd
+    }
+
     fn is_symmetric(&self) -> bool {
         self.monitor.is_symmetric()
     }

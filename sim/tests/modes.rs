@@ -466,3 +466,25 @@ fn run_by_run_tries_every_order_if_a_property_looks_at_locks() {
     let found = violation(found.expect("explored").verdict);
     assert_eq!(found.property, "one lock");
 }
+
+#[test]
+fn one_loop_is_shown_whatever_was_left_out_and_with_checkpoints() {
+    let explorer = || {
+        Explorer::new(Postgres::default())
+            .setup(COUNTER)
+            .setup("INSERT INTO t VALUES (2, 0)")
+            .steps("poor", (), toggle_if_free)
+            .steps("toggle", (), toggle)
+            .guarantee(Guarantee::NoStarvation)
+    };
+    let all = explorer().reductions(Reductions::NONE).run();
+    let expected = violation(all.expect("explored").verdict);
+    let checkpoints = &mut Checkpoints {
+        due: &mut || false,
+        save: &mut |_| Ok(()),
+    };
+    let long = explorer().long(None, checkpoints, &mut |_| ControlFlow::Continue(()));
+    for found in [explorer().run(), long] {
+        assert_eq!(violation(found.expect("explored").verdict), expected);
+    }
+}

@@ -282,6 +282,12 @@ pub trait Database: Clone {
         Submitted::Other(self.submit(session, request))
     }
 
+    /// By how much the request that was submitted last began later than the clock showed: a server may keep two
+    /// transactions from beginning in one instant.
+    fn delay_micros(&self) -> i64 {
+        0
+    }
+
     /// The answer that was given by number.
     fn known_answer(&self, number: u32) -> Answer {
         unreachable!("this server numbers no answers, but {number} is asked for")

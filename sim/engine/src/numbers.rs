@@ -73,3 +73,28 @@ pub fn numbered(dialect: Dialect, number: i64) -> Option<Numbered> {
 pub fn numbers_of(dialect: Dialect, schedule: &Schedule) -> Vec<(Numbered, i64)> {
     numbers_in(&schedule.events, |number| numbered(dialect, number))
 }
+
+/// Whether a client was given a random value. Such a value follows from the number of its session, so it
+/// tells identical workers apart. No part of the state, and not undone.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Draws {
+    has_clients: bool,
+    is_seen: bool,
+}
+
+impl Draws {
+    /// A client connects. What the set-up has drawn before is the same for all of them.
+    pub fn expect_clients(&mut self) {
+        self.has_clients = true;
+    }
+
+    /// A value is drawn.
+    pub fn note(&mut self) {
+        self.is_seen |= self.has_clients;
+    }
+
+    /// Whether one was drawn since the first client connected.
+    pub fn show_sessions(self) -> bool {
+        self.is_seen
+    }
+}

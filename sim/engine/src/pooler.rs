@@ -494,6 +494,15 @@ impl<D: Poolable> Database for Pooler<D> {
         self.db.query(query, args)
     }
 
+    fn tables(&self) -> Vec<String> {
+        self.db.tables()
+    }
+
+    fn leftovers(&self, session: SessionId) -> Vec<String> {
+        self.inner(session)
+            .map_or_else(Vec::new, |inner| self.db.leftovers(inner))
+    }
+
     fn committed_version(&self) -> u64 {
         self.db.committed_version()
     }

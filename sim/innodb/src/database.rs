@@ -518,6 +518,10 @@ impl Database for InnoDb {
         self.counts_found
     }
 
+    fn name_client(&mut self, _: SessionId, _: &str) {
+        self.store.draws.expect_clients();
+    }
+
     fn prepare(&mut self, sql: &str) -> StatementId {
         if let Some(id) = self.ids.get(sql) {
             return *id;
@@ -738,7 +742,7 @@ impl Database for InnoDb {
     }
 
     fn shows_sessions(&self) -> bool {
-        self.store.shows_views
+        self.store.shows_views || self.store.draws.show_sessions()
     }
 
     fn rules_version(&self) -> u64 {

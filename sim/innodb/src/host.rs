@@ -1,5 +1,6 @@
 //! Functions and variables of the server.
 
+use rowlock_engine::uncommitted;
 use rowlock_model::Value;
 
 use super::errors;
@@ -178,6 +179,18 @@ impl Handler<'_> {
 
     fn live_call(&mut self, function: HostFunction, args: &[Value]) -> Result<Value, Stop> {
         use HostFunction as F;
+        let tells_time = matches!(
+            function,
+            F::Now
+                | F::UtcTimestamp
+                | F::Sysdate
+                | F::CurrentDate
+                | F::CurrentTime
+                | F::UnixTimestamp
+        );
+        if !tells_time {
+            uncommitted::see();
+        }
         let session = self.session;
         let fsp = args.first().and_then(Value::as_int).unwrap_or(0);
         let fsp = u8::try_from(fsp.clamp(0, 6)).unwrap_or(0);
@@ -243,6 +256,7 @@ impl Handler<'_> {
                 Value::Float(self.store.draw_random())
             }
             F::Uuid => {
+                self.store.draws.note();
                 let state = self.store.session_mut(session);
                 state.uuids += 1;
                 Value::text(numbers::timed_uuid(session, state.uuids))

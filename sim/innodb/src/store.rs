@@ -17,6 +17,7 @@ use super::shape::{IndexId, Shape};
 use super::trx::Trx;
 use super::user_lock::UserLocks;
 use rowlock_engine::database::{Footprint, Mark};
+use rowlock_engine::numbers::Draws;
 use rowlock_engine::world::{Renaming, Slot, World};
 use rowlock_loose::catalog::TableId;
 
@@ -39,6 +40,7 @@ pub struct Store {
     pub(super) frees_garbage: bool,
     /// Somebody may look at the server's own views: every step changes what they show.
     pub(super) shows_views: bool,
+    pub(super) draws: Draws,
 }
 
 /// The object in a slot is of another kind than its key says: our mistake.
@@ -75,6 +77,7 @@ impl Store {
             pauses: false,
             frees_garbage: false,
             shows_views: false,
+            draws: Draws::default(),
         }
     }
 

@@ -117,6 +117,7 @@ impl Store {
         // What a read view sees does not change any more, once it is there.
         let settled = !dirty && self.trx(session).keeps_view;
         if dirty {
+            rowlock_engine::uncommitted::see();
             self.reads_newest(index.id, pos);
         } else if !settled {
             self.reads(index.id, pos);

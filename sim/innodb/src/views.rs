@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Row, Value};
 
@@ -301,6 +302,7 @@ pub fn rows(
     table: &VirtualTable,
     reader: Reader<'_>,
 ) -> Result<Vec<Row>, DbError> {
+    uncommitted::see();
     // Whoever may come here has been noticed by its text: every step writes what is seen here.
     debug_assert!(store.shows_views, "{} is looked at", table.name);
     let rows = match &*table.name {

@@ -47,6 +47,8 @@ pub struct Postgres {
     /// Whoever sends the statement only asks whether there is a row.
     pub(super) only_asks: bool,
     replies: Replies,
+    /// See [`Database::delay_micros`].
+    pub(super) delay_micros: i64,
     /// That of the last request, for its memory.
     spare: Option<Box<Attempt>>,
 }
@@ -93,6 +95,7 @@ impl Postgres {
             shows_sessions: false,
             only_asks: false,
             replies: Replies::default(),
+            delay_micros: 0,
             spare: None,
         }
     }
@@ -593,6 +596,7 @@ impl Database for Postgres {
     }
 
     fn name_client(&mut self, session: SessionId, name: &str) {
+        self.store.draws.expect_clients();
         self.store.session_mut(session).settings.name_client(name);
     }
 
@@ -634,6 +638,7 @@ impl Database for Postgres {
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
+        self.delay_micros = 0;
         self.store.begin_looking(request);
         if let Request::Batch(script) = request {
             self.look_at_text(script);
@@ -688,6 +693,10 @@ impl Database for Postgres {
             return Submitted::Known(number);
         }
         Submitted::Other(progress)
+    }
+
+    fn delay_micros(&self) -> i64 {
+        self.delay_micros
     }
 
     fn known_answer(&self, number: u32) -> Answer {
@@ -896,7 +905,7 @@ impl Database for Postgres {
     }
 
     fn shows_sessions(&self) -> bool {
-        self.shows_sessions
+        self.shows_sessions || self.store.draws.show_sessions()
     }
 
     #[inline]

@@ -229,6 +229,8 @@ pub(super) mod name {
     pub(crate) const PREPARED: u64 = 7;
     /// The queue of notifications and who listens.
     pub(crate) const NOTIFICATIONS: u64 = 8;
+    /// Whether a session was cancelled or ended by another one: every step depends on that.
+    pub(crate) const SIGNALS: u64 = 9;
 
     /// What a scan of a table finds: written by commits that wrote the table.
     pub(crate) fn table(rel: super::RelId) -> u64 {

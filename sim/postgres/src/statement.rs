@@ -301,6 +301,7 @@ impl Postgres {
         }
         self.store.pass(1);
         attempt.start_micros = self.store.now_micros();
+        self.delay_micros = attempt.start_micros - now;
         if let Some(transaction) = &mut self.store.session_mut(session).transaction {
             transaction.start_micros = attempt.start_micros;
         }

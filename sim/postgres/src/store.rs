@@ -78,6 +78,7 @@ pub struct Store {
     pub(super) row_order: Matters,
     /// What runs now does the same whatever the order of rows ([`crate::plan::is_blind`]).
     pub(super) is_blind: bool,
+    pub(super) draws: numbers::Draws,
 }
 
 /// What the plan of a statement of a function follows from.
@@ -152,6 +153,7 @@ impl Store {
             pauses: false,
             row_order: Matters::Always,
             is_blind: false,
+            draws: numbers::Draws::default(),
         }
     }
 
@@ -204,6 +206,7 @@ impl Store {
     /// Starts recording a step's footprint.
     pub fn begin_footprint(&mut self) {
         self.world.footprint.begin();
+        self.world.footprint.read(name::SIGNALS);
     }
 
     /// Stops recording.
@@ -268,6 +271,14 @@ impl Store {
             Object::Session(_, state) => state,
             other => other.is_not("a session"),
         }
+    }
+
+    /// A session draws a random value; how many it has drawn then.
+    pub(super) fn draw(&mut self, session: SessionId) -> u64 {
+        self.draws.note();
+        let drawn = Rc::make_mut(&mut self.session_mut(session).drawn);
+        drawn.uuids += 1;
+        drawn.uuids
     }
 
     /// Gives a session a request in flight, or takes it away; gives the one that it had.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
+use super::object::name;
 use super::session::{Block, Flight, Waiting};
 use super::{Store, errors};
 use rowlock_engine::database::{Answer, Request};
@@ -23,6 +24,8 @@ impl Store {
         self.commit_temporary(session);
         if self.has_catalog_edits(session) {
             self.catalog_mut().commit(session);
+            // Queries may answer otherwise now, also if no row was written.
+            self.world.counters_mut().committed += 1;
         }
         self.commit_notifying(session);
         self.commit(session);
@@ -179,6 +182,7 @@ impl Store {
     /// One that waits gets its answer when it is resumed; an idle one is gone at once, or not
     /// interested in being cancelled.
     pub(super) fn interrupt(&mut self, session: SessionId, error: DbError) -> bool {
+        self.world.footprint.write(name::SIGNALS);
         if self.session(session).gone.is_some() {
             return false;
         }

@@ -367,6 +367,7 @@ impl Database for Sqlite {
     }
 
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        self.note_query();
         let script = Rc::clone(&self.prepared[query.0 as usize]);
         let parsed = match &script[..] {
             [Ok(parsed)] => parsed,

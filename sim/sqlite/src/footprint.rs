@@ -61,6 +61,12 @@ impl Sqlite {
         }
     }
 
+    /// What is committed now is read from outside of every connection.
+    pub(super) fn note_query(&mut self) {
+        self.world.footprint.read(COMMITS);
+        self.note_clock(false);
+    }
+
     pub(super) fn note_commit(&mut self) {
         self.world.footprint.write(COMMITS);
     }

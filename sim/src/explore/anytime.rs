@@ -9,8 +9,6 @@
 //! A state that was visited is visited again if more of the budget is left: what is remembered of a
 //! state is the most that was left in it. Who acted last is part of the state here.
 
-use std::ops::ControlFlow;
-
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
 
@@ -20,8 +18,8 @@ use super::search::{OnProgress, Progress};
 use super::world::{Flaw, World};
 use crate::database::Database;
 
-/// Transitions between two reports.
-const REPORT_EVERY: u64 = 8_192;
+/// States between two reports.
+const REPORT_EVERY: u64 = 1_024;
 
 /// Bounds that are tried before everything is.
 pub(crate) const BOUNDS: std::ops::RangeInclusive<u32> = 0..=3;
@@ -42,6 +40,7 @@ pub(crate) struct Delays<'a, D> {
     pub(crate) checks: &'a mut Checks,
     pub(crate) states_max: u64,
     pub(crate) depth_max: u32,
+    memory_max: u64,
     /// The most that was left, by state and who acted last.
     left: FxHashMap<(u128, usize), u32>,
     pub(crate) transitions: u64,
@@ -68,6 +67,7 @@ impl<'a, D: Database> Delays<'a, D> {
             checks,
             states_max: limits.states,
             depth_max: limits.depth,
+            memory_max: limits.memory_bytes,
             left: FxHashMap::default(),
             transitions: 0,
         }
@@ -99,7 +99,7 @@ impl<'a, D: Database> Delays<'a, D> {
     ) -> Result<Bounded, Flaw> {
         let mut stack: Vec<Frame> = Vec::new();
         // Nobody has acted: the first process is first.
-        match self.enter(mark, bound, 0)? {
+        match self.enter(mark, None, bound, 0)? {
             Some(frame) => stack.push(frame),
             None => return Ok(Bounded::Violated(Vec::new())),
         }
@@ -118,6 +118,7 @@ impl<'a, D: Database> Delays<'a, D> {
             };
             let last = self.world.process_of(choice).unwrap_or(frame.last);
             let mark = self.world.mark();
+            let committed = self.world.db.committed_version();
             self.transitions += 1;
             let violated = match self.world.apply(choice) {
                 Ok(()) => {
@@ -128,7 +129,7 @@ impl<'a, D: Database> Delays<'a, D> {
                         continue;
                     }
                     self.left.insert(key, left);
-                    match self.enter(mark, left, last)? {
+                    match self.enter(mark, Some(committed), left, last)? {
                         Some(frame) => {
                             stack.push(frame);
                             false
@@ -157,7 +158,7 @@ impl<'a, D: Database> Delays<'a, D> {
         if depth as u64 > u64::from(self.depth_max) {
             return Some(format!("depth {}", self.depth_max));
         }
-        if !self.transitions.is_multiple_of(REPORT_EVERY) {
+        if !self.states().is_multiple_of(REPORT_EVERY) {
             return None;
         }
         let report = Progress {
@@ -165,12 +166,9 @@ impl<'a, D: Database> Delays<'a, D> {
             transitions: self.transitions,
             depth: depth as u32,
             executions: 0,
-            memory_bytes: self.states() * 48,
+            memory_bytes: self.left.capacity() as u64 * 56 + self.world.bytes(),
         };
-        match progress(&report) {
-            ControlFlow::Break(why) => Some(why),
-            ControlFlow::Continue(()) => None,
-        }
+        report.report(self.memory_max, progress)
     }
 
     /// Checks the present state and lists its choices with what they cost; `None` if a property is
@@ -178,10 +176,11 @@ impl<'a, D: Database> Delays<'a, D> {
     fn enter(
         &mut self,
         mark: super::world::WorldMark,
+        committed: Option<u64>,
         left: u32,
         last: usize,
     ) -> Result<Option<Frame>, Flaw> {
-        let mut checked = self.checks.state(self.world);
+        let mut checked = self.checks.state_behind(self.world, committed);
         let mut all = Vec::new();
         let work = self.world.choices(&mut all);
         if checked.is_ok() && !work && !World::<D>::may_advance(&all) {

@@ -256,10 +256,11 @@ impl<D: Database> World<D> {
     /// Gives a request to the server, and tells whoever keeps the statements of a run.
     fn submit(&mut self, line: usize, request: &Request) -> Progress {
         self.statements += 1;
-        if let Some(serial) = &mut self.serial {
-            serial.sent(line, request);
-        }
+        let now_micros = self.db.now_micros();
         let progress = self.db.submit(self.server_id(line), request);
+        if let Some(serial) = &mut self.serial {
+            serial.sent(line, request, now_micros + self.db.delay_micros());
+        }
         self.note_progress(line, &progress);
         progress
     }

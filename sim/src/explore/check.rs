@@ -1,5 +1,6 @@
 //! Checking properties in a state.
 
+use rowlock_engine::uncommitted;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{Row, Value};
 
@@ -46,6 +47,7 @@ impl Checks {
 
     /// The same behind a step, before which the committed state had the version `before`: what cannot have
     /// changed is not asked again.
+    #[inline]
     pub(crate) fn state_behind<D: Database>(
         &mut self,
         world: &mut World<D>,
@@ -59,10 +61,17 @@ impl Checks {
 
     /// Checks again what may have changed although nothing was committed.
     #[inline]
-    pub(crate) fn live_state<D: Database>(&mut self, world: &mut World<D>) -> Result<(), Flaw> {
+    fn live_state<D: Database>(&mut self, world: &mut World<D>) -> Result<(), Flaw> {
         self.check(world, |property| {
             property.live && property.when != When::AtEnd
         })
+    }
+
+    /// Whether what is asked of every state was seen to depend on more than what is committed.
+    pub(crate) fn sees_uncommitted(&self) -> bool {
+        self.properties
+            .iter()
+            .any(|p| p.live && p.when != When::AtEnd)
     }
 
     /// Checks a state in which nothing is left to do.
@@ -80,7 +89,8 @@ impl Checks {
                     detail: world.describe_stuck(),
                 });
             }
-            End::Stuck | End::Cut => {}
+            // What is committed stays, however the run would go on.
+            End::Stuck | End::Cut => world.judge_serial()?,
         }
         Ok(end)
     }
@@ -91,14 +101,21 @@ impl Checks {
         world: &mut World<D>,
         which: impl Fn(&StateProperty) -> bool,
     ) -> Result<(), Flaw> {
-        for (at, property) in self.properties.iter().enumerate() {
+        for at in 0..self.properties.len() {
+            let property = &self.properties[at];
             if !which(property) || (property.when == When::Sometimes && self.occurred[at]) {
                 continue;
             }
-            let rows = world
-                .db
-                .find(property.query, &[])
-                .map_err(|error| Flaw::of_query(&property.name, error))?;
+            let query = property.query;
+            let (rows, is_live) = uncommitted::watch(|| world.db.find(query, &[]));
+            if is_live {
+                // A server that remembers runs one text once, whoever asks.
+                for same in self.properties.iter_mut().filter(|p| p.query == query) {
+                    same.live = true;
+                }
+            }
+            let property = &self.properties[at];
+            let rows = rows.map_err(|error| Flaw::of_query(&property.name, error))?;
             if rows.is_empty() {
                 continue;
             }

@@ -13,8 +13,6 @@
 //! Steps of one process depend on each other, whichever of several choices they are. A step that
 //! commits something depends on others that do, if some property looks at committed states.
 
-use std::ops::ControlFlow;
-
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::Unsupported;
 
@@ -66,6 +64,7 @@ struct Frame {
 pub(crate) struct Until {
     pub(crate) transitions: u64,
     pub(crate) runs: u64,
+    pub(crate) memory_bytes: u64,
     /// Events of one run.
     pub(crate) depth: u32,
     /// Whether the first violation ends it.
@@ -191,7 +190,11 @@ impl<'a, D: Database> Traces<'a, D> {
         committed: Option<u64>,
         progress: &mut OnProgress<'_>,
     ) -> Result<Ending, Flaw> {
+        let saw_uncommitted = self.checks.sees_uncommitted();
         self.noted(|this| this.checks.state_behind(this.world, committed))?;
+        if self.checks.sees_uncommitted() != saw_uncommitted {
+            return Ok(Ending::Again);
+        }
         let mut enabled = Vec::new();
         let work = self.world.choices(&mut enabled);
         if !work && !World::<D>::may_advance(&enabled) {
@@ -323,12 +326,11 @@ impl<'a, D: Database> Traces<'a, D> {
             transitions: self.survey.transitions,
             depth: self.frames.len() as u32,
             executions: self.survey.states,
-            memory_bytes: 0,
+            memory_bytes: self.world.bytes()
+                + self.footprints.bytes()
+                + self.survey.exact.len() as u64 * 32,
         };
-        match progress(&report) {
-            ControlFlow::Break(why) => Some(why),
-            ControlFlow::Continue(()) => None,
-        }
+        report.report(self.until.memory_bytes, progress)
     }
 
     fn touched(
@@ -342,7 +344,7 @@ impl<'a, D: Database> Traces<'a, D> {
         let mut footprint = self.world.take_footprint();
         // A property that looks at locks or sessions sees more than what is committed: any step.
         let clear = self.world.db.footprints_are_shown()
-            && !self.checks.properties.iter().any(|property| property.live)
+            && !self.checks.sees_uncommitted()
             && goes_on
             && process.is_some()
             && !matches!(choice, Choice::Advance(_));
@@ -494,11 +496,16 @@ impl<'a, D: Database> Traces<'a, D> {
     /// A run has come to its end.
     fn end(&mut self) -> Result<(), Flaw> {
         self.survey.states += 1;
-        let (hash, exact) = self.outcomes.of(self.world);
-        self.survey.exact.insert(exact);
-        let path = self.path();
-        let known = self.survey.terminal.entry(hash);
-        known.or_insert_with(|| self.world.in_words(&path));
+        if self.until.violation {
+            // Only counted. To compare ends up to exchanging workers takes every order of them.
+            self.survey.exact.insert(self.world.fingerprint());
+        } else {
+            let (hash, exact) = self.outcomes.of(self.world);
+            self.survey.exact.insert(exact);
+            let path = self.path();
+            let known = self.survey.terminal.entry(hash);
+            known.or_insert_with(|| self.world.in_words(&path));
+        }
         self.noted(|this| {
             let end = this.checks.end(this.world)?;
             this.ends += u64::from(matches!(end, End::Over));

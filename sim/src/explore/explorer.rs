@@ -202,7 +202,7 @@ impl<D: Database> Explorer<D> {
         self.properties.push(StateProperty {
             name: name.into(),
             when,
-            live: reads_live_state(&sql),
+            live: false,
             sql,
             query: StatementId(0),
         });
@@ -649,15 +649,6 @@ impl<D> Explorer<D> {
     }
 }
 
-/// Whether a query may see more than what is committed: locks, sessions, transactions. Judged by the
-/// names of the views that show them; a mistake costs time only.
-fn reads_live_state(sql: &str) -> bool {
-    let sql = sql.to_ascii_lowercase();
-    ["pg_", "innodb_", "_schema", "data_lock"]
-        .iter()
-        .any(|name| sql.contains(name))
-}
-
 fn without_details(exploration: Exploration) -> Detailed {
     Detailed {
         exploration,
@@ -771,14 +762,11 @@ impl<D: Database> Run<D> {
             reductions.row_order = self.world.db.row_order() == order;
         }
         // Histories have the times of their reads and writes; and a clock that stands never differs.
-        let is_kept = self.world.serial.is_some() || self.world.history.is_some();
-        reductions.relative_times &= self.bounds.clock > 0 && !is_kept;
+        reductions.relative_times &= self.bounds.clock > 0 && !self.world.is_audited();
         if reductions.relative_times {
             self.world.db.set_clock(broken.clock());
             reductions.relative_times = self.world.db.hides_clock();
         }
-        // A property that looks at locks or sessions sees more than what is committed.
-        reductions.invisible_steps &= !self.checks.properties.iter().any(|p| p.live);
         if !self.world.db.footprints_are_shown() {
             reductions.sleep_sets = false;
             reductions.invisible_steps = false;
@@ -869,8 +857,14 @@ impl<D: Database> Run<D> {
                 return Some(format!("`{}` never happened", monitor.name()));
             }
         }
-        let asks_about_ends = |p: &StateProperty| p.when == When::AtEnd;
-        if ends == 0 && self.checks.properties.iter().any(asks_about_ends) {
+        let asks_about_ends = self.checks.properties.iter().any(|p| p.when == When::AtEnd)
+            || self
+                .world
+                .monitors
+                .iter()
+                .any(|monitor| monitor.judges_ends())
+            || self.world.serial.is_some();
+        if ends == 0 && asks_about_ends {
             return Some("no run came to its end within the bounds".to_owned());
         }
         if self.contention_expected && !self.world.contention.found {

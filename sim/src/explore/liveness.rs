@@ -181,9 +181,6 @@ impl<'a, D: Database> Graph<'a, D> {
             }
             if self.transitions.is_multiple_of(REPORT_EVERY) {
                 let bytes = self.states.len() as u64 * 120 + self.transitions * 32;
-                if bytes > self.memory_max {
-                    return Ok(Some(format!("{} bytes of memory", self.memory_max)));
-                }
                 let report = Progress {
                     states: self.states.len() as u64,
                     transitions: self.transitions,
@@ -191,7 +188,7 @@ impl<'a, D: Database> Graph<'a, D> {
                     executions: 0,
                     memory_bytes: bytes,
                 };
-                if let std::ops::ControlFlow::Break(why) = progress(&report) {
+                if let Some(why) = report.report(self.memory_max, progress) {
                     return Ok(Some(why));
                 }
             }

@@ -9,7 +9,6 @@
 //! Of the reductions it uses symmetry only; the others keep more than is worth writing down.
 
 use std::collections::HashSet;
-use std::ops::ControlFlow;
 
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Limits, Unsupported};
@@ -236,9 +235,6 @@ impl<'a, D: Database> Long<'a, D> {
         }
         let looks = self.found.transitions.is_multiple_of(REPORT_EVERY);
         if looks {
-            if self.bytes() > self.limits.memory_bytes {
-                stopped = Some(format!("{} bytes of memory", self.limits.memory_bytes));
-            }
             let report = Progress {
                 states,
                 transitions: self.found.transitions,
@@ -246,9 +242,9 @@ impl<'a, D: Database> Long<'a, D> {
                 executions: 0,
                 memory_bytes: self.bytes(),
             };
-            if let ControlFlow::Break(why) = progress(&report) {
-                stopped = Some(why);
-            }
+            stopped = report
+                .report(self.limits.memory_bytes, progress)
+                .or(stopped);
         }
         if (looks && (checkpoints.due)()) || stopped.is_some() {
             let bytes = self.write();
@@ -260,10 +256,9 @@ impl<'a, D: Database> Long<'a, D> {
     }
 
     fn bytes(&self) -> u64 {
-        let histories: usize = self.world.tries.iter().map(super::trie::Trie::len).sum();
         let sights: usize = self.sights.iter().map(Vec::len).sum();
         self.visited.capacity() as u64 * STATE_BYTES
-            + histories as u64 * 1_000
+            + self.world.bytes()
             + sights as u64 * 16
             + self.stack.len() as u64 * 200
     }
@@ -307,7 +302,7 @@ impl<'a, D: Database> Long<'a, D> {
                 .as_ref()
                 .map_or(0, |serial| serial.numbered()),
             rules: self.world.db.rules_version(),
-            tells_apart: self.world.tells_apart,
+            tells_apart: !self.world.may_exchange(),
         }
     }
 
@@ -330,10 +325,7 @@ impl<'a, D: Database> Long<'a, D> {
     fn enter(&mut self, mark: WorldMark, before: Option<u64>) -> Result<bool, Flaw> {
         let committed = self.world.db.committed_version();
         let mut left = Vec::new();
-        let checked = match before == Some(committed) {
-            true => self.checks.live_state(self.world),
-            false => self.checks.state(self.world),
-        };
+        let checked = self.checks.state_behind(self.world, before);
         let checked = checked.and_then(|()| {
             let work = self.world.choices(&mut left);
             if !work && !World::<D>::may_advance(&left) {
@@ -370,6 +362,9 @@ impl<'a, D: Database> Long<'a, D> {
         out.number(u64::from(self.world.contention.found));
         out.flags(&self.world.occurred);
         out.flags(&self.checks.occurred);
+        out.flags(&Vec::from_iter(
+            self.checks.properties.iter().map(|p| p.live),
+        ));
         let world = &self.world;
         for count in [
             self.found.transitions,
@@ -417,6 +412,10 @@ impl<'a, D: Database> Long<'a, D> {
         self.world.contention.found = reader.number().ok_or_else(damaged)? != 0;
         self.world.occurred = reader.flags().ok_or_else(damaged)?;
         self.checks.occurred = reader.flags().ok_or_else(damaged)?;
+        let live = reader.flags().ok_or_else(damaged)?;
+        for (property, live) in self.checks.properties.iter_mut().zip(live) {
+            property.live = live;
+        }
         let mut counts = [0; 5];
         for count in &mut counts {
             *count = reader.number().ok_or_else(damaged)?;

@@ -161,10 +161,11 @@ impl<D: Database> World<D> {
             self.choices(&mut enabled);
             if enabled.contains(choice) {
                 taken.push(*choice);
+                let committed = self.db.committed_version();
                 flaw = self
                     .apply(*choice)
                     .err()
-                    .or_else(|| checks.state(self).err());
+                    .or_else(|| checks.state_behind(self, Some(committed)).err());
             }
         }
         if flaw.is_none() {

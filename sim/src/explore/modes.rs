@@ -126,6 +126,7 @@ impl<D: Database> Explorer<D> {
         let until = dpor::Until {
             transitions: transitions_max,
             runs: u64::MAX,
+            memory_bytes: u64::MAX,
             depth: u32::MAX,
             violation: false,
         };
@@ -159,6 +160,7 @@ impl<D: Database> Explorer<D> {
         let until = dpor::Until {
             transitions: u64::MAX,
             runs: limits.states,
+            memory_bytes: limits.memory_bytes,
             depth: limits.depth,
             violation: true,
         };
@@ -169,7 +171,7 @@ impl<D: Database> Explorer<D> {
         let mut counts = run.counts();
         counts.transitions = runs.survey.transitions;
         counts.executions = runs.survey.states;
-        counts.terminal_states = runs.survey.terminal.len() as u64;
+        counts.terminal_states = runs.survey.exact.len() as u64;
         let verdict = if let Some(path) = runs.violation {
             run.smaller(path)?
         } else if let Some(what) = runs.unsupported {
@@ -280,6 +282,8 @@ impl<D: Database> Run<D> {
         if wanted.is_empty() {
             return Ok(None);
         }
+        // A loop must come back to the very state, whatever the search before has left out.
+        self.world.db.set_row_order(Matters::Always);
         let graph = Graph::new(&mut self.world, &mut self.checks, limits);
         Ok(match graph.run(&wanted, progress)? {
             Liveness::Live => None,

@@ -120,6 +120,11 @@ pub trait Monitor {
         Remark::Fine
     }
 
+    /// Whether [`end`](Self::end) says anything: then an exploration in which no run ends is vacuous.
+    fn judges_ends(&self) -> bool {
+        false
+    }
+
     /// Whether [`Remark::Happened`] must be heard at least once.
     fn must_happen(&self) -> bool {
         false
@@ -130,6 +135,7 @@ pub trait Monitor {
 pub(crate) trait NumberedMonitor {
     fn name(&self) -> &str;
     fn must_happen(&self) -> bool;
+    fn judges_ends(&self) -> bool;
     fn see(&mut self, state: u32, seen: &Seen<'_>, db: &mut Inspect<'_>) -> (u32, Remark);
     fn ignores(&self, seen: &Seen<'_>) -> bool;
     fn is_symmetric(&self) -> bool;
@@ -171,6 +177,10 @@ impl<M: Monitor> NumberedMonitor for Numbered<M> {
         self.monitor.is_symmetric()
     }
 
+    fn judges_ends(&self) -> bool {
+        self.monitor.judges_ends()
+    }
+
     fn end(&self, state: u32) -> Remark {
         self.monitor.end(&self.states[state as usize])
     }
@@ -209,7 +219,7 @@ pub(crate) struct StateProperty {
     pub(crate) when: When,
     pub(crate) sql: String,
     pub(crate) query: StatementId,
-    /// It may depend on more than what is committed.
+    /// It was seen to depend on more than what is committed.
     pub(crate) live: bool,
 }
 

@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 
 use rowlock_model::schedule::SessionId;
+use rowlock_model::verdict::Unsupported;
 use rowlock_model::{Reply, Row};
 
 use super::serial::{NAME, Step};
 use super::world::Flaw;
-use crate::database::{Answer, Database, Progress, Request};
+use crate::database::{Answer, Database, Internal, Progress, Request};
+
+/// After so many beginnings of orders it gives up: there are exponentially many.
+const TRIED_MAX: usize = 50_000;
 
 /// The committed rows of all tables, sorted.
 pub(super) fn contents<D: Database>(db: &mut D) -> Result<Vec<(String, Vec<String>)>, Flaw> {
@@ -73,6 +77,20 @@ pub(super) struct Orders<'a, D> {
 }
 
 impl<D: Database> Orders<'_, D> {
+    /// Whether this order of all transactions, by their processes, will do. Mostly that of their commits does.
+    pub(super) fn fits(&mut self, mut order: impl Iterator<Item = usize>) -> Result<bool, Flaw> {
+        let mark = self.db.mark();
+        let mut left: Vec<_> = self.logs.iter().map(|log| log.iter()).collect();
+        let is_answered = order.all(|process| {
+            left[process]
+                .next()
+                .is_some_and(|transaction| self.run(process, transaction).is_none())
+        });
+        let fits = is_answered && contents(self.db)? == self.rows;
+        self.db.undo_to(mark);
+        Ok(fits)
+    }
+
     /// Whether what is left of the logs has a serial order from the present state on.
     pub(super) fn search(&mut self, done: &mut Vec<usize>) -> Result<bool, Flaw> {
         let over = done.iter().zip(self.logs).all(|(n, log)| *n == log.len());
@@ -88,6 +106,15 @@ impl<D: Database> Orders<'_, D> {
         }
         if !self.known.insert((done.clone(), self.db.fingerprint())) {
             return Ok(false);
+        }
+        if self.known.len() > TRIED_MAX {
+            let what =
+                format!("the guarantee `{NAME}` of a run with more than {TRIED_MAX} orders to try");
+            return Err(Flaw::Unsupported(Unsupported {
+                what,
+                sql: None,
+                position: None,
+            }));
         }
         for process in 0..self.logs.len() {
             let Some(transaction) = self.logs[process].get(done[process]) else {
@@ -123,7 +150,7 @@ impl<D: Database> Orders<'_, D> {
     /// Runs a transaction; says what is answered differently.
     fn run(&mut self, process: usize, transaction: &[Step]) -> Option<String> {
         for step in transaction {
-            self.db.set_now_micros(step.now_micros);
+            self.db.set_now_micros(step.start_micros);
             let (request, text) = match &self.requests[step.request as usize] {
                 Request::Exec(statement, args) => {
                     let text = self.texts.text(*statement);
@@ -134,7 +161,7 @@ impl<D: Database> Orders<'_, D> {
             };
             let session = self.sessions[process][usize::from(step.local)];
             let expected = &self.answers[step.answer as usize];
-            match self.db.submit(session, &request) {
+            match self.submit(session, &request, step.end_micros) {
                 Progress::Done(answer) if is_same(&answer, expected) => {}
                 Progress::Done(answer) => {
                     return Some(format!(
@@ -146,7 +173,36 @@ impl<D: Database> Orders<'_, D> {
                 Progress::Waits | Progress::Pauses => return Some(format!("`{text}` waits")),
             }
         }
+        // It was committed by the beginning of the next one.
+        let session = self.sessions[process][usize::from(transaction.last()?.local)];
+        if self.db.has_transaction(session) {
+            self.db.submit(session, &Request::Batch("COMMIT".into()));
+        }
         None
+    }
+
+    /// Runs a request; one that sleeps has until `end_micros`.
+    fn submit(&mut self, session: SessionId, request: &Request, end_micros: i64) -> Progress {
+        let mut progress = self.db.submit(session, request);
+        while !matches!(progress, Progress::Done(_)) {
+            let mut pending = Vec::new();
+            if progress == Progress::Waits {
+                self.db.set_now_micros(end_micros);
+            }
+            self.db.pending(&mut pending);
+            let goes_on = [
+                Internal::Resume(session),
+                Internal::Continue(session),
+                Internal::Expire(session),
+            ];
+            let Some(event) = pending.into_iter().find(|event| {
+                goes_on.contains(event) || matches!(event, Internal::Route(of, _) if *of == session)
+            }) else {
+                break;
+            };
+            progress = self.db.internal(event);
+        }
+        progress
     }
 }
 

@@ -1,7 +1,5 @@
 //! The random mode: seeded executions for what is too large to exhaust.
 
-use std::ops::ControlFlow;
-
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use rowlock_model::schedule::Choice;
@@ -47,7 +45,7 @@ const SCHEDULING: u64 = 0;
 const FAULTS: u64 = 1;
 
 /// Executions between two reports.
-const REPORT_EVERY: u64 = 1_024;
+const REPORT_EVERY: u64 = 128;
 
 /// What random executions found.
 #[derive(Debug, Default)]
@@ -75,6 +73,7 @@ pub(crate) struct Sampler<'a, D> {
     met: Vec<u32>,
     states_max: u64,
     depth_max: u32,
+    memory_max: u64,
     /// Events of the longest execution so far: faults are spread over that length.
     length: u64,
     sampled: Sampled,
@@ -103,6 +102,7 @@ impl<'a, D: Database> Sampler<'a, D> {
             met: Vec::new(),
             states_max: limits.states,
             depth_max: limits.depth,
+            memory_max: limits.memory_bytes,
             length: 1,
             sampled: Sampled::default(),
         }
@@ -138,7 +138,7 @@ impl<'a, D: Database> Sampler<'a, D> {
                 }
             }
             if self.sampled.executions.is_multiple_of(REPORT_EVERY)
-                && let ControlFlow::Break(why) = progress(&self.progress())
+                && let Some(why) = self.progress().report(self.memory_max, progress)
             {
                 self.sampled.stopped = Some(why);
             }
@@ -152,6 +152,7 @@ impl<'a, D: Database> Sampler<'a, D> {
             once: self.met.iter().copied().filter(|n| *n == 1).count() as u64,
             twice: self.met.iter().copied().filter(|n| *n == 2).count() as u64,
             distinct: visited.len() as u64,
+            is_full: visited.len() as u64 >= self.states_max,
             met: self.met.iter().copied().map(u64::from).sum(),
         });
         Ok(self.sampled)
@@ -217,12 +218,8 @@ impl<'a, D: Database> Sampler<'a, D> {
             if tracks {
                 self.chooser.took(self.world, choice, place);
             }
-            let now = self.world.db.committed_version();
-            match now == committed {
-                true => self.checks.live_state(self.world)?,
-                false => self.checks.state(self.world)?,
-            }
-            committed = now;
+            self.checks.state_behind(self.world, Some(committed))?;
+            committed = self.world.db.committed_version();
             if let Some(visited) = &mut self.visited {
                 let key = Key::from(self.world.fingerprint());
                 let full = visited.len() as u64 >= self.states_max;
@@ -277,7 +274,8 @@ impl<'a, D: Database> Sampler<'a, D> {
             depth: self.length as u32,
             executions: self.sampled.executions,
             memory_bytes: self.visited.as_ref().map_or(0, Table::bytes)
-                + size_of_val(&*self.met) as u64,
+                + size_of_val(&*self.met) as u64
+                + self.world.bytes(),
         }
     }
 }

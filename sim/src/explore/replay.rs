@@ -67,11 +67,12 @@ impl<D: Database> World<D> {
                     possible: self.describe_all(&enabled),
                 }));
             }
+            let committed = self.db.committed_version();
             flaw = self.apply(*choice).err();
             replayed.schedule.events.push(self.event(*choice));
             histories.push(self.monitor_states.clone());
             if flaw.is_none() {
-                flaw = checks.state(self).err();
+                flaw = checks.state_behind(self, Some(committed)).err();
             }
         }
         let seen = flaw.is_some();

@@ -32,6 +32,16 @@ pub struct Progress {
     pub memory_bytes: u64,
 }
 
+impl Progress {
+    /// Tells of it; the limit that is hit, if memory is used up or whoever hears it has had enough.
+    pub(crate) fn report(&self, memory_max: u64, progress: &mut OnProgress<'_>) -> Option<String> {
+        let is_full = self.memory_bytes > memory_max;
+        progress(self)
+            .break_value()
+            .or_else(|| is_full.then(|| format!("{memory_max} bytes of memory")))
+    }
+}
+
 /// Hears of the progress; may stop the search with a reason (`time`).
 pub type OnProgress<'a> = dyn FnMut(&Progress) -> ControlFlow<String> + 'a;
 
@@ -516,9 +526,8 @@ impl<'a, D: Database> Search<'a, D> {
     fn bytes(&self) -> u64 {
         let visited =
             self.visited.bytes() + (size_of_val(&*self.slept) + self.on_stack.len()) as u64;
-        let histories: usize = self.world.tries.iter().map(super::trie::Trie::len).sum();
         let reducer = self.reducer.as_ref().map_or(0, Reducer::bytes);
-        visited + self.found.graph.bytes() + histories as u64 * 1_000 + reducer
+        visited + self.found.graph.bytes() + self.world.bytes() + reducer
     }
 
     fn progress(&self) -> Progress {

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{ErrorClass, Reply};
+use rowlock_model::{Dialect, ErrorClass, Reply};
 use rustc_hash::FxHashMap;
 
 use super::hash::mix;
@@ -42,7 +42,9 @@ pub(super) struct Step {
     pub(super) local: u16,
     pub(super) request: u32,
     pub(super) answer: u32,
-    pub(super) now_micros: i64,
+    /// When it began, and when it was answered.
+    pub(super) start_micros: i64,
+    pub(super) end_micros: i64,
 }
 
 /// What a session has done in its open transaction, and what it is at.
@@ -51,6 +53,8 @@ struct Open {
     log: LogId,
     /// The request under way, and 1.
     flight: u32,
+    /// When that began; the server has it in its own state.
+    start_micros: i64,
 }
 
 enum Old {
@@ -199,10 +203,17 @@ impl<D> Serial<D> {
     }
 
     /// A session is given a request.
-    pub(super) fn sent(&mut self, line: usize, request: &Request) {
+    pub(super) fn sent(&mut self, line: usize, request: &Request, start_micros: i64) {
         let flight = self.requests.number(request.clone()) + 1;
         let old = self.line(line);
-        self.set_line(line, Open { flight, ..old });
+        self.set_line(
+            line,
+            Open {
+                flight,
+                start_micros,
+                ..old
+            },
+        );
     }
 
     /// The things of a list in the order in which they came, given the number of the last one.
@@ -230,11 +241,11 @@ enum After {
     Gone,
     /// What was open is committed, and another one begins with this statement.
     Next,
-    /// A script of several transactions.
+    /// A script of several transactions, or `COMMIT AND CHAIN`.
     Several,
 }
 
-fn after(answer: &Answer, was_open: bool, is_open: bool) -> After {
+fn after(dialect: Dialect, answer: &Answer, was_open: bool, is_open: bool) -> After {
     let rejected = |class: ErrorClass| {
         matches!(
             class,
@@ -251,7 +262,14 @@ fn after(answer: &Answer, was_open: bool, is_open: bool) -> After {
     {
         return After::Several;
     }
+    // Only PostgreSQL makes one transaction of a script: elsewhere, what came before an error stays.
+    let has_committed = dialect != Dialect::Postgres
+        && !was_open
+        && !is_open
+        && matches!(answer, Answer::Batch(Ok(batch)) if batch.replies.first().is_some_and(|reply| !begins(reply)));
     match answer.error() {
+        Some(error) if has_committed && rejected(error.class) => return After::Several,
+        Some(_) if has_committed => return After::Committed,
         Some(_) if !is_open => return After::Gone,
         Some(error) if rejected(error.class) => return After::Same,
         Some(_) => return After::Goes,
@@ -264,16 +282,23 @@ fn after(answer: &Answer, was_open: bool, is_open: bool) -> After {
     };
     match tag.map_or("", |reply| &*reply.tag) {
         "ROLLBACK" if !is_open => After::Gone,
-        "BEGIN" | "START TRANSACTION" if was_open && is_open => After::Next,
+        "COMMIT" if is_open => After::Several,
+        // PostgreSQL warns, and goes on with the transaction that it has.
+        "BEGIN" | "START TRANSACTION" if was_open && is_open && dialect != Dialect::Postgres => {
+            After::Next
+        }
         _ if is_open => After::Goes,
         _ => After::Committed,
     }
 }
 
+fn begins(reply: &Reply) -> bool {
+    matches!(&*reply.tag, "BEGIN" | "START TRANSACTION")
+}
+
 /// Whether a script ends a transaction before its last statement, or begins one after its first.
 fn has_several(replies: &[Reply], was_open: bool) -> bool {
     let ends = |reply: &Reply| matches!(&*reply.tag, "COMMIT" | "ROLLBACK");
-    let begins = |reply: &Reply| matches!(&*reply.tag, "BEGIN" | "START TRANSACTION");
     let last = replies.len().saturating_sub(1);
     replies[..last].iter().any(ends)
         || replies.iter().skip(1).any(begins)
@@ -305,11 +330,12 @@ impl<D: Database> World<D> {
             local: self.lines[line].local,
             request,
             answer: serial.answers.number(answer.clone()),
-            now_micros: self.db.now_micros(),
+            start_micros: open.start_micros,
+            end_micros: self.db.now_micros(),
         };
         let process = usize::from(self.lines[line].process);
-        let idle = Open { log: 0, flight: 0 };
-        let after = after(answer, open.log != 0, is_open);
+        let idle = Open::default();
+        let after = after(self.db.dialect(), answer, open.log != 0, is_open);
         let commit = |serial: &mut Serial<D>, log: LogId| {
             let before = serial.processes[process];
             let after = serial.transactions.number((before, log)) + 1;
@@ -320,7 +346,7 @@ impl<D: Database> World<D> {
             After::Gone => serial.set_line(line, idle),
             After::Goes => {
                 let log = serial.steps.number((open.log, step)) + 1;
-                serial.set_line(line, Open { log, flight: 0 });
+                serial.set_line(line, Open { log, ..idle });
             }
             After::Committed => {
                 let log = serial.steps.number((open.log, step)) + 1;
@@ -330,11 +356,11 @@ impl<D: Database> World<D> {
             After::Next => {
                 commit(serial, open.log);
                 let log = serial.steps.number((0, step)) + 1;
-                serial.set_line(line, Open { log, flight: 0 });
+                serial.set_line(line, Open { log, ..idle });
             }
             After::Several => {
                 serial.set_line(line, idle);
-                let what = "the guarantee `serializable` with a script of several transactions";
+                let what = "the guarantee `serializable` with a script of several transactions, or a chain of them";
                 serial.unsupported.get_or_insert(what.to_owned());
             }
         }
@@ -352,7 +378,7 @@ impl<D: Database> World<D> {
                 && !self.db.is_busy(server)
                 && (self.db.is_gone(server) || !self.db.has_transaction(server))
             {
-                serial.set_line(line, Open { log: 0, flight: 0 });
+                serial.set_line(line, Open::default());
             }
         }
     }
@@ -411,7 +437,11 @@ impl<D: Database> World<D> {
             order: Vec::new(),
             last: None,
         };
-        let found = orders.search(&mut vec![0; logs.len()])?;
+        let commits = serial.journal.iter().filter_map(|old| match old {
+            Old::Process(process, _) => Some(*process),
+            Old::Line(..) => None,
+        });
+        let found = orders.fits(commits)? || orders.search(&mut vec![0; logs.len()])?;
         let (answered, last) = (orders.answered.take(), orders.last.take());
         serial.start.undo_to(mark);
         let detail = (!found).then(|| self.explain(count, answered, last));

@@ -203,6 +203,8 @@ pub(crate) struct Seen {
     /// Distinct states, and how many were met in all.
     pub(crate) distinct: u64,
     pub(crate) met: u64,
+    /// There was no room for more states, so those that are rare are missing from the counts.
+    pub(crate) is_full: bool,
 }
 
 impl Seen {
@@ -226,6 +228,12 @@ impl std::fmt::Display for Seen {
     /// rare, as those behind a late fault are.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (distinct, at_least) = (self.distinct, self.at_least());
+        if self.is_full {
+            return write!(
+                f,
+                "{distinct} distinct states, which is the limit: no estimate of the rest"
+            );
+        }
         write!(
             f,
             "{distinct} distinct states; at least {at_least:.0} exist (Chao1), "
@@ -256,6 +264,7 @@ mod tests {
             twice: 4,
             distinct: 30,
             met: 100,
+            is_full: false,
         };
         assert!((seen.unseen_mass() - 0.1).abs() < 1e-12);
         assert!((seen.at_least() - 39.0).abs() < 1e-12);

@@ -440,6 +440,14 @@ impl<D: Database> World<D> {
         self.tries[self.actors[process].trie].node(self.processes[process].node)
     }
 
+    /// Bytes that the histories of processes take, estimated: they grow in every way to explore.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.tries
+            .iter()
+            .map(|trie| trie.len() as u64 * 2_000)
+            .sum()
+    }
+
     /// The name of a session: that of its process, with the number if it has several.
     pub(crate) fn session_name(&self, line: usize) -> Arc<str> {
         let Line { process, local, .. } = self.lines[line];

@@ -1,5 +1,6 @@
 //! Asking for record locks.
 
+use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 
 use super::super::key::Pos;
@@ -71,6 +72,7 @@ impl Store {
         span: Span,
         busy: OnBusy,
     ) -> Result<Granted, Refused> {
+        uncommitted::see();
         if shape.table.temporary {
             return Ok(Granted::Held);
         }

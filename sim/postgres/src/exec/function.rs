@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 
@@ -29,6 +30,9 @@ impl Exec<'_> {
         args: &[Value],
     ) -> Result<Value, Stop> {
         use HostFunction as F;
+        if !function.reads_clock() {
+            uncommitted::see();
+        }
         match function {
             F::TransactionTimestamp => {
                 self.read_clock();
@@ -104,16 +108,14 @@ impl Exec<'_> {
             F::CurrentSetting => self.current_setting(args),
             F::SetConfig => self.set_config(args),
             F::Random => self.run.once_value(|| {
-                let drawn = Rc::make_mut(&mut self.store.session_mut(self.session).drawn);
-                drawn.uuids += 1;
+                let nth = self.store.draw(self.session);
                 // 53 bits, as many as a number between 0 and 1 can have.
-                let bits = random(self.session, 2 * drawn.uuids) >> 11;
+                let bits = random(self.session, 2 * nth) >> 11;
                 Ok(Value::Float(bits as f64 / (1_u64 << 53) as f64))
             }),
             F::RandomUuid => self.run.once_value(|| {
-                let drawn = Rc::make_mut(&mut self.store.session_mut(self.session).drawn);
-                drawn.uuids += 1;
-                Ok(Value::text(random_uuid(self.session, drawn.uuids)))
+                let nth = self.store.draw(self.session);
+                Ok(Value::text(random_uuid(self.session, nth)))
             }),
             F::Version => Ok(Value::text("PostgreSQL 15.18 (simulated)")),
             F::CurrentDatabase => Ok(Value::text("rowlock")),

@@ -53,6 +53,7 @@ mod write;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Notice, Row, Value};
 
@@ -223,6 +224,7 @@ impl<'e> Exec<'e> {
         strength: RowLock,
         policy: WaitPolicy,
     ) -> Result<LockOutcome, Stop> {
+        uncommitted::see();
         let follow = Follow::select(!self.keeps_snapshot());
         self.store
             .lock_row(self.run, &self.snapshot, version, strength, policy, follow)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::uncommitted;
 use rowlock_model::{DbError, Row, Value};
 
 use super::bound::{Around, Bound};
@@ -367,6 +368,7 @@ impl Exec<'_> {
 
     /// The row of a sequence read as a table.
     pub(super) fn sequence_row(&mut self, sequence: &Sequence) -> Result<Row, Stop> {
+        uncommitted::see();
         let (last, called) = self
             .store
             .sequence(self.session, sequence.id)
@@ -411,6 +413,7 @@ impl Exec<'_> {
         entry: usize,
         scope: &Scope<'_>,
     ) -> Result<Value, Stop> {
+        uncommitted::see();
         let pointer = scope.rows[entry].as_ptr();
         let found = self.addresses.iter().find(|(p, _)| *p == pointer);
         let Some(&(_, version)) = found else {

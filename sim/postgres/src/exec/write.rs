@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::uncommitted;
 use rowlock_model::{Row, Value};
 use smallvec::SmallVec;
 
@@ -34,6 +35,7 @@ impl Exec<'_> {
         around: Around<'_>,
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
+        uncommitted::see();
         match write {
             Write::Insert(insert) => self.insert(insert, around, sink),
             Write::Update(update) => self.update(update, around, sink),

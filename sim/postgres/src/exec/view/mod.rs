@@ -11,6 +11,7 @@ mod row_locks;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::uncommitted;
 use rowlock_model::{Row, Value};
 
 use super::{Exec, Stop};
@@ -118,6 +119,7 @@ pub(crate) fn view_name(id: RelId) -> Option<Arc<str>> {
 impl Exec<'_> {
     /// The rows of a view now.
     pub(super) fn view_rows(&mut self, view: &VirtualTable) -> Result<Vec<Row>, Stop> {
+        uncommitted::see();
         if view.is_partial {
             return self.catalog_rows(&view.name).map(unpacked);
         }
