@@ -242,6 +242,15 @@ fn every_way_to_explore_comes_to_the_expected_verdict() {
 }
 
 #[test]
+fn loops_come_to_the_expected_verdict() {
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/loops");
+    for way in ["--reduce=all", "--reduce=none", "--anytime"] {
+        let found = cases(&["check", files.to_str().expect("text"), way]);
+        assert!(found.len() > 10);
+    }
+}
+
+#[test]
 fn every_way_to_explore_minds_its_limits() {
     let scenario = folder("limits").join("pass.toml");
     let many = SCENARIO

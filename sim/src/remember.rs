@@ -23,7 +23,7 @@ use crate::database::{
     Answer, Database, Footprint, Internal, Mark, Matters, Memory, Pause, Progress, Renaming,
     Request, StatementId, Submitted, Wait,
 };
-use crate::trace::Tracer;
+use crate::trace::{Chance, Tracer};
 
 /// A server that remembers what it did in which state, while [`Database::remember`] says so.
 #[derive(Clone, Debug)]
@@ -111,6 +111,10 @@ impl<D: Database> Database for Remembering<D> {
 
     fn tables(&self) -> Vec<String> {
         self.0.borrow_mut().catch_up().tables()
+    }
+
+    fn repeat(&mut self, session: SessionId, chance: Chance) {
+        self.0.get_mut().catch_up().repeat(session, chance);
     }
 
     fn tracer(&mut self) -> Option<&mut Tracer> {

@@ -14,6 +14,7 @@ use rowlock_reports::{Case as Named, CaseResult, Columns, Diagnostic, Tally, jso
 use rowlock_scenarios::replay::replay;
 use rowlock_scenarios::scenario::Expectation;
 use rowlock_scenarios::{Case, Scenario};
+use rowlock_sim::explore::Random;
 
 use crate::args::Format;
 use crate::command::replay::trouble;
@@ -310,7 +311,7 @@ impl Check<'_> {
         notes: Vec<String>,
         elapsed: Duration,
     ) -> Result<(), Failure> {
-        let met = self.is_met(&meant.case.expect, &exploration.verdict);
+        let met = Self::is_met(&meant.case.expect, &exploration.verdict);
         match &exploration.verdict {
             Verdict::Holds => self.tally.holds += 1,
             Verdict::Violated(_) => self.tally.violated += 1,
@@ -346,10 +347,10 @@ impl Check<'_> {
     }
 
     /// In random mode a finding is a finding, and finding nothing is what `holds` can hope for.
-    fn is_met(&self, expected: &Expectation, found: &Verdict) -> bool {
+    fn is_met(expected: &Expectation, found: &Verdict) -> bool {
         match (expected, found) {
             (Expectation::Holds, Verdict::Holds) => true,
-            (Expectation::Holds, Verdict::Incomplete(_)) => self.config.random.is_some(),
+            (Expectation::Holds, Verdict::Incomplete(_)) => Random::found_nothing(found),
             (Expectation::Violated(name), Verdict::Violated(v)) => **name == v.property,
             (Expectation::Vacuous, Verdict::Vacuous(_)) => true,
             (Expectation::Incomplete, Verdict::Incomplete(_)) => true,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{Batch, DbError, Dialect, Isolation, Reply, Row, Value};
 
-use crate::trace::Tracer;
+use crate::trace::{Chance, Tracer};
 pub use crate::world::Renaming;
 
 /// A position in the undo log of a [`Database`].
@@ -258,6 +258,11 @@ pub trait Database: Clone {
         Vec::new()
     }
 
+    /// The same of the server connections of a pooler that work for nobody.
+    fn left_in_pool(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The committed tables of users, each as a query may name it, in a fixed order; temporary ones
     /// left out.
     fn tables(&self) -> Vec<String> {
@@ -282,11 +287,9 @@ pub trait Database: Clone {
         Submitted::Other(self.submit(session, request))
     }
 
-    /// By how much the request that was submitted last began later than the clock showed: a server may keep two
-    /// transactions from beginning in one instant.
-    fn delay_micros(&self) -> i64 {
-        0
-    }
+    /// The next request of an idle session is given what one was given in another run, whose trace has told it.
+    /// No other session has a transaction open.
+    fn repeat(&mut self, _session: SessionId, _chance: Chance) {}
 
     /// The answer that was given by number.
     fn known_answer(&self, number: u32) -> Answer {

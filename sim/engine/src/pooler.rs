@@ -21,6 +21,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::database::{
     Answer, Database, Footprint, Internal, Mark, Pause, Progress, Request, StatementId, Wait,
 };
+use crate::trace::{Chance, Trace, Tracer};
 
 /// A server that can stand behind a pooler.
 pub trait Poolable: Database {
@@ -91,6 +92,7 @@ pub struct Pooler<D> {
     journal: Vec<Pool>,
     /// Texts that set what the pooler follows.
     refused: Vec<StatementId>,
+    trace: Tracer,
 }
 
 /// Bits of a [`Mark`] for the changes of the pool.
@@ -105,6 +107,7 @@ impl<D: Poolable> Pooler<D> {
             pool: Pool::default(),
             journal: Vec::new(),
             refused: Vec::new(),
+            trace: Tracer::default(),
         }
     }
 
@@ -163,8 +166,21 @@ impl<D: Poolable> Pooler<D> {
             .collect()
     }
 
-    /// Gives a client a backend and runs what it waits with.
-    fn route(&mut self, client: SessionId, place: u8) -> Progress {
+    /// Lets the server work, and tells what it does as done by the clients that it works for.
+    fn serve<R>(&mut self, work: impl FnOnce(&mut D) -> R) -> R {
+        if let Some(tracer) = self.db.tracer() {
+            tracer.begin(self.trace.detail());
+        }
+        let result = work(&mut self.db);
+        for (inner, trace) in self.db.tracer().map(Tracer::end).unwrap_or_default() {
+            // A prepared transaction is nobody's.
+            self.trace.push(self.outer(inner).unwrap_or(inner), trace);
+        }
+        result
+    }
+
+    /// Gives a client a backend; which session that is, and what the client waits with.
+    fn assign(&mut self, client: SessionId, place: u8) -> (SessionId, Option<Request>) {
         let Client::Pooled(Pooled { name, waiting, .. }) = self.client(client).clone() else {
             unreachable!("only clients of the pooler are routed");
         };
@@ -179,8 +195,16 @@ impl<D: Poolable> Pooler<D> {
         });
         // What the pooler follows, as far as it is modelled.
         self.db.name_client(inner, &name);
+        (inner, waiting)
+    }
+
+    /// Gives a client a backend and runs what it waits with.
+    fn route(&mut self, client: SessionId, place: u8) -> Progress {
+        let (inner, waiting) = self.assign(client, place);
         let request = waiting.expect("a client waits with a request");
-        let progress = self.db.submit(inner, &request);
+        self.trace.push(client, Trace::Routed(place));
+        self.trace.push(client, Trace::Began(self.db.now_micros()));
+        let progress = self.serve(|db| db.submit(inner, &request));
         self.after(client, progress)
     }
 
@@ -316,16 +340,16 @@ impl<D: Poolable> Database for Pooler<D> {
             Request::Exec(..) => Progress::Done(Answer::Exec(Err(error))),
             Request::Batch(_) => Progress::Done(Answer::Batch(Err(error))),
         };
+        if matches!(self.client(session), Client::Pooled(_)) && self.is_refused(request) {
+            let what = "a setting that a pooler takes along from one server connection to another";
+            return refusal(DbError::unsupported(what, None));
+        }
         if let Some(inner) = self.inner(session) {
-            let progress = self.db.submit(inner, request);
+            let progress = self.serve(|db| db.submit(inner, request));
             return self.after(session, progress);
         }
         if self.is_gone(session) {
             return refusal(server_lost());
-        }
-        if self.is_refused(request) {
-            let what = "a setting that a pooler takes along from one server connection to another";
-            return refusal(DbError::unsupported(what, None));
         }
         self.change_client(session, |client| client.waiting = Some(request.clone()));
         let free = self.free();
@@ -348,12 +372,13 @@ impl<D: Poolable> Database for Pooler<D> {
             | Internal::Expire(client) => (client, self.inner(client)),
         };
         let inner = inner.expect("the event of a session that has a backend");
-        let progress = self.db.internal(match event {
+        let event = match event {
             Internal::Resume(_) | Internal::Route(..) => Internal::Resume(inner),
             Internal::Continue(_) => Internal::Continue(inner),
             Internal::Deadlock(_) => Internal::Deadlock(inner),
             Internal::Expire(_) => Internal::Expire(inner),
-        });
+        };
+        let progress = self.serve(|db| db.internal(event));
         self.after(client, progress)
     }
 
@@ -379,11 +404,11 @@ impl<D: Poolable> Database for Pooler<D> {
 
     fn terminate(&mut self, session: SessionId) {
         match self.client(session).clone() {
-            Client::Direct(inner) => self.db.terminate(inner),
+            Client::Direct(inner) => self.serve(|db| db.terminate(inner)),
             Client::Pooled(client) => {
                 if let Some(place) = client.backend {
-                    self.db
-                        .terminate(self.pool.backends[usize::from(place)].session);
+                    let inner = self.pool.backends[usize::from(place)].session;
+                    self.serve(|db| db.terminate(inner));
                     self.replace(place);
                 }
                 self.change(|pool| pool.queue.retain(|waiting| *waiting != session.0));
@@ -501,6 +526,25 @@ impl<D: Poolable> Database for Pooler<D> {
     fn leftovers(&self, session: SessionId) -> Vec<String> {
         self.inner(session)
             .map_or_else(Vec::new, |inner| self.db.leftovers(inner))
+    }
+
+    fn left_in_pool(&self) -> Vec<String> {
+        let session = |place: u8| self.pool.backends[usize::from(place)].session;
+        let free = self.free().into_iter().map(session);
+        free.flat_map(|inner| self.db.leftovers(inner)).collect()
+    }
+
+    fn tracer(&mut self) -> Option<&mut Tracer> {
+        self.db.tracer().and(Some(&mut self.trace))
+    }
+
+    fn repeat(&mut self, session: SessionId, chance: Chance) {
+        if let Some(place) = chance.backend {
+            self.assign(session, place);
+        }
+        if let Some(inner) = self.inner(session) {
+            self.db.repeat(inner, chance);
+        }
     }
 
     fn committed_version(&self) -> u64 {

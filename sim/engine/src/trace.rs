@@ -8,30 +8,35 @@ use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::Row;
 use rowlock_model::schedule::SessionId;
+use rowlock_model::{Row, Value};
 
-/// A condition on the rows of one table, with everything else in it bound.
+/// What a search learns of each row of one table, with everything else in its conditions bound.
+#[derive(Clone)]
 pub struct Condition {
     /// Conditions with the same name say the same of every row.
     name: u128,
-    test: Box<Test>,
+    learn: Rc<dyn Fn(&Row) -> Learned>,
 }
 
-/// Whether a row passes; `None` if that cannot be said from the row alone.
-type Test = dyn Fn(&Row) -> Option<bool>;
+/// `None` of a row that a search does not ask for. Otherwise the values that it looks at in ways that the row
+/// alone does not decide: columns that it joins by, or gives to a function.
+pub type Learned = Option<Vec<Value>>;
 
 impl Condition {
     /// A condition that `shown` describes completely.
-    pub fn new(
-        shown: &impl fmt::Debug,
-        test: impl Fn(&Row) -> Option<bool> + 'static,
-    ) -> Rc<Condition> {
-        let mut digest = crate::world::Digest::new(0x636f_6e64);
-        std::hash::Hash::hash(&format!("{shown:?}"), &mut digest);
-        Rc::new(Condition {
-            name: digest.finish128(),
-            test: Box::new(test),
+    pub fn new(shown: &str, learn: impl Fn(&Row) -> Learned + 'static) -> Condition {
+        Condition {
+            name: xxhash_rust::xxh3::xxh3_128(shown.as_bytes()),
+            learn: Rc::new(learn),
+        }
+    }
+
+    /// The same for a part of the table, which `shown` describes completely.
+    #[must_use]
+    pub fn within(self, shown: &str, part: impl Fn(&Row) -> bool + 'static) -> Condition {
+        Condition::new(&format!("{self:?} {shown}"), move |row| {
+            part(row).then(|| self.learn(row))?
         })
     }
 
@@ -40,9 +45,9 @@ impl Condition {
         self.name
     }
 
-    /// Whether a row passes; `None` if that cannot be said from the row alone.
-    pub fn test(&self, row: &Row) -> Option<bool> {
-        (self.test)(row)
+    /// What is learned of a row. A search depends on the changes of a row that change this.
+    pub fn learn(&self, row: &Row) -> Learned {
+        (self.learn)(row)
     }
 }
 
@@ -57,39 +62,48 @@ impl fmt::Debug for Condition {
 pub enum Sees {
     /// Commits up to this number.
     Upto(u64),
-    /// All that is committed when it comes to a row.
+    /// All that is committed now.
     Committed,
     /// Also what is not committed.
     Everything,
 }
 
-/// One thing that a statement did.
+/// A search for the rows of a table; told when it has ended, or as far as it has come.
+#[derive(Clone, Debug)]
+pub struct Search {
+    /// The table, by the engine's number.
+    pub table: u32,
+    /// What it asks for.
+    pub condition: Condition,
+    /// What it sees.
+    pub sees: Sees,
+    /// It passes over what others have locked: the rows of the [`Trace::Skipped`] before it.
+    pub skips: bool,
+    /// Rows, each by one of its images, of which it has seen the newest version, whatever it sees of others.
+    pub rechecked: Vec<Row>,
+}
+
+/// One thing that a session did, or that befell it.
 #[derive(Clone, Debug)]
 pub enum Trace {
-    /// It looks for the rows of a table that pass a condition.
-    Scan {
-        /// Whose.
-        session: SessionId,
-        /// The table, by the engine's number.
-        table: u32,
-        /// The condition.
-        condition: Rc<Condition>,
-        /// What it sees.
-        sees: Sees,
-    },
+    /// It has searched.
+    Search(Search),
     /// It has read a version of a row.
     Read {
-        /// Whose.
-        session: SessionId,
         /// The table.
         table: u32,
         /// The image.
         row: Row,
     },
+    /// It has passed over a row that somebody has locked (`SKIP LOCKED`).
+    Skipped {
+        /// The table.
+        table: u32,
+        /// One of its images.
+        row: Row,
+    },
     /// It has made, replaced or ended a row.
     Write {
-        /// Whose.
-        session: SessionId,
         /// The table.
         table: u32,
         /// The version that was there.
@@ -107,45 +121,81 @@ pub enum Trace {
         /// The version was ended, not made.
         ended: bool,
     },
-    /// A transaction is committed; its number, if it wrote something.
-    Committed(SessionId, Option<u64>),
-    /// A transaction is rolled back.
-    RolledBack(SessionId),
-    /// Something happened that is not traced.
+    /// Its transaction is committed; the number of the commit, if it wrote something.
+    Committed(Option<u64>),
+    /// Its statement has committed what was open, and is no part of that: `BEGIN` and DDL on MySQL.
+    Implicit,
+    /// Its transaction is rolled back.
+    RolledBack,
+    /// Its transaction is prepared, and goes on under this number, which is that of no session.
+    Prepared(SessionId),
+    /// Its request has begun later than it was sent: microseconds since 1970.
+    Began(i64),
+    /// A pooler has given it a server connection, by its place from 0.
+    Routed(u8),
+    /// It draws random values, after so many others.
+    Draws(u64),
+    /// Rows were changed in a way that is not traced.
     Lost(&'static str),
 }
 
-/// Collects what statements do. Off, it costs one branch.
+/// What a request was given that it would not be given each time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Chance {
+    /// See [`Trace::Routed`].
+    pub backend: Option<u8>,
+    /// See [`Trace::Draws`].
+    pub drawn: Option<u64>,
+}
+
+/// How much somebody wants to know.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Detail {
+    /// Nothing.
+    #[default]
+    Nothing,
+    /// What becomes of requests and transactions; searches, reads and writes may be left out.
+    Transactions,
+    /// Everything.
+    Rows,
+}
+
+/// Collects what sessions do. Off, it costs one branch.
 #[derive(Clone, Debug, Default)]
 pub struct Tracer {
-    on: bool,
-    list: Vec<Trace>,
+    detail: Detail,
+    list: Vec<(SessionId, Trace)>,
 }
 
 impl Tracer {
     /// Starts with nothing collected.
-    pub fn begin(&mut self) {
-        self.on = true;
+    pub fn begin(&mut self, detail: Detail) {
+        self.detail = detail;
         self.list.clear();
     }
 
     /// Stops, and gives what was collected.
-    pub fn end(&mut self) -> Vec<Trace> {
-        self.on = false;
+    pub fn end(&mut self) -> Vec<(SessionId, Trace)> {
+        self.detail = Detail::Nothing;
         std::mem::take(&mut self.list)
     }
 
-    /// Whether something is to be collected.
+    /// How much is collected.
+    pub fn detail(&self) -> Detail {
+        self.detail
+    }
+
+    /// Whether searches, reads and writes are to be collected.
     #[inline]
-    pub fn is_on(&self) -> bool {
-        self.on
+    pub fn wants_rows(&self) -> bool {
+        self.detail == Detail::Rows
     }
 
     /// Adds something.
     #[inline]
-    pub fn push(&mut self, trace: Trace) {
-        if self.on {
-            self.list.push(trace);
+    pub fn push(&mut self, session: SessionId, trace: Trace) {
+        if self.detail != Detail::Nothing {
+            self.list.push((session, trace));
         }
     }
 }

@@ -6,12 +6,8 @@ use rowlock_model::TransactionStatus;
 use rowlock_model::schedule::SessionId;
 
 use super::InnoDb;
-use super::key::Key;
-use super::shape::IndexId;
-use super::store::Store;
+use super::read_lock::GLOBAL;
 use rowlock_engine::database::StatementId;
-use rowlock_engine::trace::Trace;
-use rowlock_loose::catalog::TableId;
 
 impl InnoDb {
     /// The text of a prepared statement.
@@ -24,7 +20,7 @@ impl InnoDb {
         self.store.session(session).status() != TransactionStatus::Idle
     }
 
-    /// An open transaction, locks of `GET_LOCK` and `LOCK TABLES`.
+    /// An open transaction, locks of `GET_LOCK`, `LOCK TABLES` and `FLUSH TABLES`.
     pub(super) fn kept_by(&self, session: SessionId) -> Vec<String> {
         let mut kept = Vec::new();
         if self.is_in_transaction(session) {
@@ -37,6 +33,9 @@ impl InnoDb {
         for name in self.store.session(session).locked_tables.keys() {
             kept.push(format!("LOCK TABLES on {name}"));
         }
+        if self.store.has_read_lock(session, GLOBAL) {
+            kept.push("FLUSH TABLES WITH READ LOCK".to_owned());
+        }
         kept
     }
 
@@ -47,25 +46,5 @@ impl InnoDb {
             .filter(|shape| !shape.table.temporary)
             .map(|shape| format!("`{}`", shape.table.name.replace('`', "``")))
             .collect()
-    }
-}
-
-impl Store {
-    /// The newest version of a row is about to be taken back.
-    pub(super) fn trace_undone(&mut self, table: TableId, index: IndexId, key: &Key) {
-        let Some(record) = self.records(index).get(key) else {
-            return;
-        };
-        let ended = record.newest.deleted;
-        let version = match ended {
-            true => record.older.first().unwrap_or(&record.newest),
-            false => &record.newest,
-        };
-        let row = version.row.clone();
-        self.world.trace.push(Trace::Undone {
-            table: table.0,
-            row,
-            ended,
-        });
     }
 }

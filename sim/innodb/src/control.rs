@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rowlock_engine::trace::Trace;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Reply, Value};
 
@@ -29,6 +30,12 @@ impl InnoDb {
         args: &[Value],
         run: &mut Run,
     ) -> Result<Reply, Halt> {
+        if matches!(
+            control,
+            Control::Show(_) | Control::Analyze(_) | Control::LockTables(_)
+        ) {
+            self.store.reads_schema();
+        }
         let unsupported =
             |what: &str| -> Halt { DbError::unsupported(what, Some(parsed.tree.offset)).into() };
         match control {
@@ -167,13 +174,15 @@ impl InnoDb {
     /// Commits the open transaction, as many statements do before they begin.
     pub(super) fn commit_implicitly(&mut self, session: SessionId) {
         self.end(session, true, false);
+        self.store.world.trace.push(session, Trace::Implicit);
     }
 
     fn end(&mut self, session: SessionId, commits: bool, chain: bool) {
-        if commits {
-            self.store.commit(session);
-        } else {
-            self.store.rollback(session);
+        if self.store.session(session).in_transaction || self.store.trx(session).joined {
+            match commits {
+                true => self.store.commit(session),
+                false => self.store.rollback(session),
+            }
         }
         self.store.release_metadata(session, false);
         let state = self.store.session_mut(session);

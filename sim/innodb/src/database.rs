@@ -19,6 +19,7 @@ use rowlock_engine::database::{
     Answer, Database, Footprint, Internal, Mark, Pause, Progress, Renaming, Request, StatementId,
     Wait,
 };
+use rowlock_engine::trace::{Chance, Tracer};
 use rowlock_loose::parse;
 use rowlock_loose::types::DeclaredType;
 
@@ -543,7 +544,13 @@ impl Database for InnoDb {
         self.is_in_transaction(session)
     }
 
-    fn tracer(&mut self) -> Option<&mut rowlock_engine::trace::Tracer> {
+    fn repeat(&mut self, session: SessionId, chance: Chance) {
+        if let Some(drawn) = chance.drawn {
+            self.store.session_mut(session).uuids = drawn;
+        }
+    }
+
+    fn tracer(&mut self) -> Option<&mut Tracer> {
         Some(&mut self.store.world.trace)
     }
 

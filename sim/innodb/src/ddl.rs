@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::trace::Trace;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Reply, Row, Value};
 
@@ -75,6 +76,9 @@ impl InnoDb {
             return self.create_from(session, table, query, *if_not_exists, run);
         }
         self.change_schema(session, ddl, &mut run.warnings)?;
+        if let Some(what) = ddl.rewrites_rows() {
+            self.store.world.trace.push(session, Trace::Lost(what));
+        }
         let state = self.store.session_mut(session);
         state.row_count = 0;
         state.told = match ddl {

@@ -65,7 +65,7 @@ impl Store {
     pub fn commit(&mut self, session: SessionId) {
         let undo = std::mem::take(&mut self.trx_mut(session).undo);
         if undo.is_empty() {
-            self.world.trace.push(Trace::Committed(session, None));
+            self.world.trace.push(session, Trace::Committed(None));
         } else {
             self.world.footprint.write(name::commits(session));
             let counters = self.world.counters_mut();
@@ -74,7 +74,7 @@ impl Store {
             let number = counters.commit;
             self.world
                 .trace
-                .push(Trace::Committed(session, Some(number)));
+                .push(session, Trace::Committed(Some(number)));
             for change in &undo {
                 self.stamp(session, change, number);
             }
@@ -102,7 +102,7 @@ impl Store {
 
     /// Undoes everything and gives all locks back.
     pub fn rollback(&mut self, session: SessionId) {
-        self.world.trace.push(Trace::RolledBack(session));
+        self.world.trace.push(session, Trace::RolledBack);
         self.undo_changes(session, 0, false);
         self.finish(session);
     }
@@ -152,8 +152,8 @@ impl Store {
         key: &Key,
         partial: bool,
     ) {
-        if partial && self.world.trace.is_on() {
-            self.trace_undone(table, index, key);
+        if partial && self.world.trace.wants_rows() {
+            self.trace_undone(session, table, index, key);
         }
         if self
             .records(index)

@@ -21,7 +21,7 @@ use super::shape::Shape;
 use super::store::Store;
 use super::views::{self, Reader};
 use super::write::Obstacle;
-use rowlock_engine::trace::{Condition, Sees, Trace};
+use rowlock_engine::trace::Condition;
 use rowlock_loose::catalog::{ConflictAction, Table, VirtualTable};
 use rowlock_loose::plan::Upsert;
 use rowlock_loose::program::Firing;
@@ -370,31 +370,19 @@ impl Storage for Handler<'_> {
     type Cursor = usize;
 
     fn is_traced(&self) -> bool {
-        self.store.world.trace.is_on()
+        self.store.world.trace.wants_rows()
     }
 
-    fn trace_scan(&mut self, cursor: &usize, table: &Arc<Table>, condition: Rc<Condition>) {
-        let trx = self.store.trx(self.session);
-        let sees = match (self.run.scans[*cursor].plan.lock, trx.view) {
-            (Some(_), _) => Sees::Committed,
-            (None, _) if trx.level == Isolation::ReadUncommitted => Sees::Everything,
-            (None, Some(view)) => Sees::Upto(view),
-            (None, None) => Sees::Committed,
-        };
-        self.store.world.trace.push(Trace::Scan {
-            session: self.session,
-            table: table.id.0,
-            condition,
-            sees,
-        });
-    }
-
-    fn trace_read(&mut self, table: &Arc<Table>, row: &Row) {
-        self.store.world.trace.push(Trace::Read {
-            session: self.session,
-            table: table.id.0,
-            row: Row::clone(row),
-        });
+    fn trace_search(
+        &mut self,
+        cursor: &usize,
+        table: &Table,
+        condition: Condition,
+        read: &[StoredRow<Key>],
+    ) {
+        if !table.temporary {
+            self.trace_scan(*cursor, condition, read);
+        }
     }
 
     fn choose(&mut self, plan: &SourcePlan<'_>) -> Result<Choice, Stop> {

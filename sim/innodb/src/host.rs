@@ -1,5 +1,6 @@
 //! Functions and variables of the server.
 
+use rowlock_engine::trace::Trace;
 use rowlock_engine::uncommitted;
 use rowlock_model::Value;
 
@@ -257,6 +258,8 @@ impl Handler<'_> {
             }
             F::Uuid => {
                 self.store.draws.note();
+                let before = self.store.session(session).uuids;
+                self.store.world.trace.push(session, Trace::Draws(before));
                 let state = self.store.session_mut(session);
                 state.uuids += 1;
                 Value::text(numbers::timed_uuid(session, state.uuids))

@@ -57,6 +57,7 @@ mod show;
 mod statement;
 mod store;
 mod time;
+mod traces;
 pub mod trx;
 mod usable;
 pub mod user_lock;

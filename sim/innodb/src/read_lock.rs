@@ -18,7 +18,7 @@ use super::statement::{Halt, metadata_halt};
 use super::store::Store;
 
 /// The lock that changes need.
-const GLOBAL: &str = "GLOBAL\0";
+pub(super) const GLOBAL: &str = "GLOBAL\0";
 
 /// The lock that commits of changes need.
 const COMMIT: &str = "COMMIT\0";

@@ -80,7 +80,7 @@ pub struct Plan {
 /// The position of a scan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cursor {
-    range: usize,
+    pub(super) range: usize,
     pub(super) at: At,
     /// No record of the range was looked at yet.
     pub(super) first: bool,
@@ -458,7 +458,10 @@ impl Store {
                 span,
             }),
             Err(Refused::Busy) if semi => return Ok(self.show_committed(plan, range, key)),
-            Err(Refused::Busy) if plan.busy == OnBusy::Skip => return Ok(Step::Next),
+            Err(Refused::Busy) if plan.busy == OnBusy::Skip => {
+                self.trace_skipped(session, plan, index.id, key);
+                return Ok(Step::Next);
+            }
             Err(refused) => return Err(refused.into()),
         }
         let record = self.records(index.id).get(key);

@@ -79,7 +79,10 @@ impl Store {
                 mode,
                 span: Span::Record,
             }),
-            Err(Refused::Busy) if plan.busy == OnBusy::Skip => return Ok(None),
+            Err(Refused::Busy) if plan.busy == OnBusy::Skip => {
+                self.trace_skipped(session, plan, clustered.id, &key);
+                return Ok(None);
+            }
             Err(refused) => {
                 // A record that was waited for stays locked.
                 cursor.passed = Passed::Place;

@@ -200,12 +200,14 @@ impl Store {
         let successor = self.records(index.id).successor(&key);
         self.reads_newest(index.id, &successor);
         self.lock_gap_for_insert(session, shape, index, &successor)?;
-        self.world.trace.push(Trace::Write {
+        self.world.trace.push(
             session,
-            table: shape.table.id.0,
-            old: None,
-            new: Some(row.clone()),
-        });
+            Trace::Write {
+                table: shape.table.id.0,
+                old: None,
+                new: Some(row.clone()),
+            },
+        );
         let record = Record {
             newest: version,
             older: Vec::new(),
@@ -232,12 +234,14 @@ impl Store {
         if comes_or_goes {
             self.population_changes(index);
         }
-        self.world.trace.push(Trace::Write {
+        self.world.trace.push(
             session,
-            table: shape.table.id.0,
-            old: before,
-            new,
-        });
+            Trace::Write {
+                table: shape.table.id.0,
+                old: before,
+                new,
+            },
+        );
         self.trx_mut(session).undo.push(Undo::Row {
             table: shape.table.id,
             index,

@@ -344,3 +344,15 @@ pub enum Alter {
     /// `ENGINE = InnoDB`, `AUTO_INCREMENT = n` and the like.
     Option(Arc<str>, Arc<str>),
 }
+
+impl Ddl {
+    /// What it is called, if it may change rows that others can see, otherwise than one by one.
+    pub fn rewrites_rows(&self) -> Option<&'static str> {
+        match self {
+            Ddl::Truncate(table) if !table.temporary => Some("TRUNCATE"),
+            Ddl::AlterTable { table, .. } if !table.temporary => Some("ALTER TABLE"),
+            Ddl::Redefine { table, .. } if !table.temporary => Some("ALTER TABLE"),
+            _ => None,
+        }
+    }
+}

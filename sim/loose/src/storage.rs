@@ -34,7 +34,6 @@
 //! [`LIMIT`]: super::query::Query::limit
 
 use std::fmt::Debug;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
@@ -230,11 +229,15 @@ pub trait Storage: Host {
         false
     }
 
-    /// A scan gives what passes `condition`.
-    fn trace_scan(&mut self, _: &Self::Cursor, _: &Arc<Table>, _condition: Rc<Condition>) {}
-
-    /// A row that a scan gave has passed.
-    fn trace_read(&mut self, _: &Arc<Table>, _row: &Row) {}
+    /// A scan has ended or has to wait: what it has asked for, and the rows of those that it gave that are read.
+    fn trace_search(
+        &mut self,
+        _: &Self::Cursor,
+        _: &Table,
+        _: Condition,
+        _read: &[StoredRow<Self::RowId>],
+    ) {
+    }
 
     /// Decides how a source is read.
     ///

@@ -65,21 +65,23 @@ impl Postgres {
 impl Store {
     /// A row is deleted.
     pub(super) fn trace_end_of_row(&mut self, session: SessionId, version: VersionId) {
-        if self.world.trace.is_on() {
+        if self.world.trace.wants_rows() {
             let table = self.version(version).table.0;
             let old = Some(Row::clone(self.row(version)));
-            self.world.trace.push(Trace::Write {
+            self.world.trace.push(
                 session,
-                table,
-                old,
-                new: None,
-            });
+                Trace::Write {
+                    table,
+                    old,
+                    new: None,
+                },
+            );
         }
     }
 
     /// Levels of a transaction are rolled back: what they did to these versions is undone.
     pub(super) fn trace_undone(&mut self, session: SessionId, depth: u8, versions: &[VersionId]) {
-        if !self.world.trace.is_on() {
+        if !self.world.trace.wants_rows() {
             return;
         }
         for id in versions {
@@ -95,18 +97,24 @@ impl Store {
             let row = Row::clone(self.row(*id));
             if deleted {
                 let row = Row::clone(&row);
-                self.world.trace.push(Trace::Undone {
-                    table,
-                    row,
-                    ended: true,
-                });
+                self.world.trace.push(
+                    session,
+                    Trace::Undone {
+                        table,
+                        row,
+                        ended: true,
+                    },
+                );
             }
             if made {
-                self.world.trace.push(Trace::Undone {
-                    table,
-                    row,
-                    ended: false,
-                });
+                self.world.trace.push(
+                    session,
+                    Trace::Undone {
+                        table,
+                        row,
+                        ended: false,
+                    },
+                );
             }
         }
     }

@@ -22,6 +22,7 @@ use rowlock_engine::database::{
     StatementId, Submitted, Wait,
 };
 use rowlock_engine::pooler::Poolable;
+use rowlock_engine::trace::{Chance, Tracer};
 
 /// What a text was parsed to: its statements, or the syntax error.
 type Script = Result<Rc<[Rc<Parsed>]>, DbError>;
@@ -47,8 +48,6 @@ pub struct Postgres {
     /// Whoever sends the statement only asks whether there is a row.
     pub(super) only_asks: bool,
     replies: Replies,
-    /// See [`Database::delay_micros`].
-    pub(super) delay_micros: i64,
     /// That of the last request, for its memory.
     spare: Option<Box<Attempt>>,
 }
@@ -95,7 +94,6 @@ impl Postgres {
             shows_sessions: false,
             only_asks: false,
             replies: Replies::default(),
-            delay_micros: 0,
             spare: None,
         }
     }
@@ -625,7 +623,7 @@ impl Database for Postgres {
         self.is_in_transaction(session)
     }
 
-    fn tracer(&mut self) -> Option<&mut rowlock_engine::trace::Tracer> {
+    fn tracer(&mut self) -> Option<&mut Tracer> {
         Some(&mut self.store.world.trace)
     }
 
@@ -638,7 +636,6 @@ impl Database for Postgres {
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
-        self.delay_micros = 0;
         self.store.begin_looking(request);
         if let Request::Batch(script) = request {
             self.look_at_text(script);
@@ -695,8 +692,10 @@ impl Database for Postgres {
         Submitted::Other(progress)
     }
 
-    fn delay_micros(&self) -> i64 {
-        self.delay_micros
+    fn repeat(&mut self, session: SessionId, chance: Chance) {
+        if let Some(drawn) = chance.drawn {
+            Rc::make_mut(&mut self.store.session_mut(session).drawn).uuids = drawn;
+        }
     }
 
     fn known_answer(&self, number: u32) -> Answer {

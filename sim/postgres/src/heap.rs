@@ -402,15 +402,17 @@ impl Store {
             self.world.footprint.write(name::tail(rel));
             self.world.footprint.write(name::row_lock(rel, position));
         }
-        if self.world.trace.is_on() {
+        if self.world.trace.wants_rows() {
             let old = prev.map(|old| Row::clone(self.row(old)));
             let new = Some(Row::clone(&row));
-            self.world.trace.push(Trace::Write {
+            self.world.trace.push(
                 session,
-                table: rel.0,
-                old,
-                new,
-            });
+                Trace::Write {
+                    table: rel.0,
+                    old,
+                    new,
+                },
+            );
         }
         let size = row_size(&row);
         let place = self.next_place(rel, size);
@@ -481,6 +483,7 @@ impl Store {
         for item in self.scan(rel).iter() {
             let old = self.row(*item).clone();
             if let Some(row) = change(&old) {
+                self.world.trace.push(session, Trace::Lost("ALTER TABLE"));
                 self.set_row(*item, row);
                 self.relations_changed(session).rewritten.push((*item, old));
             }
@@ -492,6 +495,7 @@ impl Store {
     pub fn truncate(&mut self, session: SessionId, snapshot: &Snapshot, rel: RelId) {
         let xid = self.ensure_xid(session);
         let owner = self.owner(session);
+        self.world.trace.push(session, Trace::Lost("TRUNCATE"));
         self.heap_mut(rel).filled = Filled::default();
         for item in self.scan(rel).iter() {
             let version = self.version_mut(*item);

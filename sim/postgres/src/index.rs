@@ -62,18 +62,7 @@ impl Index {
 
     /// The ranks of the entries whose key starts with `prefix`.
     pub(crate) fn span(&self, prefix: &[Value]) -> Range<usize> {
-        // Most keys are one number: that is found out once, not at each comparison.
-        if let ([Value::Int(wanted)], [(false, _)]) = (prefix, &*self.shape.order) {
-            return self.span_by(|key| match key {
-                [Value::Int(key)] => key.cmp(wanted),
-                _ => self.compare(key, prefix),
-            });
-        }
-        self.span_by(|key| self.compare(key, prefix))
-    }
-
-    #[inline]
-    fn span_by(&self, compare: impl Fn(&[Value]) -> Ordering) -> Range<usize> {
+        let compare = |key: &[Value]| self.compare(key, prefix);
         let from = self
             .entries
             .partition_point(|entry| compare(&entry.key).is_lt());

@@ -222,7 +222,7 @@ pub(super) mod name {
     /// The wait graph: read by deadlock checks, written by whoever starts or ends a wait.
     pub(crate) const WAITS: u64 = 5;
     /// What the server's views show, if anybody looks at them: every step writes it.
-    pub(crate) const VIEWS: u64 = 7;
+    pub(crate) const VIEWS: u64 = 10;
     /// The conflicts of SERIALIZABLE transactions.
     pub(crate) const CONFLICTS: u64 = 6;
     /// The list of prepared transactions.

@@ -11,6 +11,7 @@
 use std::hash::Hash;
 use std::sync::Arc;
 
+use rowlock_engine::trace::Trace;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
@@ -145,6 +146,7 @@ impl Store {
         }
         let xid = self.ensure_xid(session);
         let seat = self.free_seat();
+        self.world.trace.push(session, Trace::Prepared(seat));
         let at_micros = self.now_micros();
         let held = self.held_versions(session, 0);
         self.record_handover(session, seat, &held);
@@ -209,9 +211,7 @@ impl Store {
         self.world.footprint.write(name::PREPARED);
         let seat = self.server().prepared[at].seat;
         if commits {
-            if self.has_catalog_edits(seat) {
-                self.catalog_mut().commit(seat);
-            }
+            self.commit_catalog(seat);
             self.ssi_wrote(seat);
             self.commit(seat);
         } else {

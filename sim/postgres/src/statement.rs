@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::trace::Trace;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Dialect, Isolation, Reply, Value};
 
@@ -301,7 +302,8 @@ impl Postgres {
         }
         self.store.pass(1);
         attempt.start_micros = self.store.now_micros();
-        self.delay_micros = attempt.start_micros - now;
+        let began = Trace::Began(attempt.start_micros);
+        self.store.world.trace.push(session, began);
         if let Some(transaction) = &mut self.store.session_mut(session).transaction {
             transaction.start_micros = attempt.start_micros;
         }

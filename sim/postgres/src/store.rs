@@ -5,6 +5,7 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::trace::Trace;
 use rowlock_model::schedule::SessionId;
 use rustc_hash::FxHashMap;
 
@@ -276,6 +277,8 @@ impl Store {
     /// A session draws a random value; how many it has drawn then.
     pub(super) fn draw(&mut self, session: SessionId) -> u64 {
         self.draws.note();
+        let before = self.session(session).drawn.uuids;
+        self.world.trace.push(session, Trace::Draws(before));
         let drawn = Rc::make_mut(&mut self.session_mut(session).drawn);
         drawn.uuids += 1;
         drawn.uuids

@@ -22,11 +22,7 @@ impl Store {
     pub(super) fn commit_block(&mut self, session: SessionId) {
         self.leave_instant(session);
         self.commit_temporary(session);
-        if self.has_catalog_edits(session) {
-            self.catalog_mut().commit(session);
-            // Queries may answer otherwise now, also if no row was written.
-            self.world.counters_mut().committed += 1;
-        }
+        self.commit_catalog(session);
         self.commit_notifying(session);
         self.commit(session);
         let state = self.session_mut(session);
@@ -36,6 +32,16 @@ impl Store {
         });
         state.settings.commit();
         state.close_transaction();
+    }
+
+    /// What a transaction has done to the schema counts for everybody.
+    #[inline]
+    pub(super) fn commit_catalog(&mut self, session: SessionId) {
+        if self.has_catalog_edits(session) {
+            self.catalog_mut().commit(session);
+            // Queries may answer otherwise now, also if no row was written.
+            self.world.counters_mut().committed += 1;
+        }
     }
 
     /// Hands the open transaction of a session over under an identifier, and leaves the block.

@@ -326,7 +326,7 @@ impl Store {
         }
         let csn = self.world.counters().csn;
         let number = wrote.then_some(csn);
-        self.world.trace.push(Trace::Committed(session, number));
+        self.world.trace.push(session, Trace::Committed(number));
         self.ssi_end(session, Some(if wrote { csn } else { 0 }));
         let had_snapshots = self.forget_snapshots(session);
         let xact = self.xact_mut(session);
@@ -363,7 +363,7 @@ impl Store {
             self.xact(session).is_open(),
             "{session:?} has no transaction"
         );
-        self.world.trace.push(Trace::RolledBack(session));
+        self.world.trace.push(session, Trace::RolledBack);
         self.ssi_end(session, None);
         let had_snapshots = self.forget_snapshots(session);
         self.roll_back_to(session, 0);

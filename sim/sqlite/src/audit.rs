@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 
 use super::Sqlite;
+use super::session::Lock;
 use rowlock_engine::database::StatementId;
 
 impl Sqlite {
@@ -18,10 +19,13 @@ impl Sqlite {
         self.session(session).in_transaction
     }
 
-    /// An open transaction: a connection keeps nothing else.
+    /// An open transaction, or the lock that outlasts one.
     pub(super) fn kept_by(&self, session: SessionId) -> Vec<String> {
         match self.is_in_transaction(session) {
             true => vec!["an open transaction".to_owned()],
+            false if self.session(session).kept != Lock::None => {
+                vec!["the lock of locking_mode = exclusive".to_owned()]
+            }
             false => Vec::new(),
         }
     }

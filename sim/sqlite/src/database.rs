@@ -16,6 +16,7 @@ use super::transaction::ended;
 use rowlock_engine::database::{
     Answer, Database, Footprint, Internal, Mark, Progress, Request, StatementId, Wait,
 };
+use rowlock_engine::trace::{Chance, Tracer};
 use rowlock_loose::parse::Parsed;
 use rowlock_loose::plan::PlanKind;
 use rowlock_loose::run::Executor;
@@ -241,7 +242,13 @@ impl Database for Sqlite {
         self.is_in_transaction(session)
     }
 
-    fn tracer(&mut self) -> Option<&mut rowlock_engine::trace::Tracer> {
+    fn repeat(&mut self, session: SessionId, chance: Chance) {
+        if let Some(drawn) = chance.drawn {
+            self.session_mut(session).drawn = drawn;
+        }
+    }
+
+    fn tracer(&mut self) -> Option<&mut Tracer> {
         Some(&mut self.world.trace)
     }
 
@@ -308,6 +315,7 @@ impl Database for Sqlite {
 
     fn terminate(&mut self, session: SessionId) {
         self.rollback(session);
+        self.note_closed(session);
         let state = self.session_mut(session);
         state.flight = None;
         state.kept = Lock::None;
@@ -442,8 +450,8 @@ impl Sqlite {
     fn watch_counts(&mut self, text: &str) {
         let lower = text.to_ascii_lowercase();
         let asks = [
-            "changes()",
-            "last_insert_rowid()",
+            "changes",
+            "last_insert_rowid",
             "wal_checkpoint",
             "data_version",
         ];

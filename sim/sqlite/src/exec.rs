@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
@@ -17,7 +16,7 @@ use super::session::{Counts, Settings};
 use super::tracing::Tracing;
 use super::trigger::Firing;
 use rowlock_engine::numbers::random;
-use rowlock_engine::trace::{Condition, Sees, Trace};
+use rowlock_engine::trace::Condition;
 use rowlock_loose::catalog::VirtualTable;
 use rowlock_loose::catalog::{ConflictAction, ForeignKey, Index, KeyPart, Table, TableId};
 use rowlock_loose::errors;
@@ -402,24 +401,15 @@ impl Storage for Exec<'_> {
         self.tracing.is_some()
     }
 
-    fn trace_scan(&mut self, _: &Cursor, table: &Arc<Table>, condition: Rc<Condition>) {
+    fn trace_search(
+        &mut self,
+        _: &Cursor,
+        table: &Table,
+        condition: Condition,
+        read: &[StoredRow<i64>],
+    ) {
         if let Some(tracing) = &mut self.tracing {
-            tracing.list.push(Trace::Scan {
-                session: tracing.session,
-                table: table.id.0,
-                condition,
-                sees: Sees::Upto(tracing.snapshot),
-            });
-        }
-    }
-
-    fn trace_read(&mut self, table: &Arc<Table>, row: &Row) {
-        if let Some(tracing) = &mut self.tracing {
-            tracing.list.push(Trace::Read {
-                session: tracing.session,
-                table: table.id.0,
-                row: Row::clone(row),
-            });
+            tracing.search(table, condition, read);
         }
     }
 

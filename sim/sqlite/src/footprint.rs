@@ -3,6 +3,7 @@
 use rowlock_model::schedule::SessionId;
 
 use super::Sqlite;
+use super::session::Lock;
 use rowlock_loose::catalog::TableId;
 
 /// The order of commits: read by whoever takes a snapshot.
@@ -13,6 +14,8 @@ const WRITER: u64 = 2;
 const SHUT: u64 = 3;
 /// The clock.
 const CLOCK: u64 = 4;
+/// The committed schema.
+const SCHEMA: u64 = 5;
 /// Whether each connection reads (rollback journal): readers do not conflict with each other, but
 /// with who wants to be alone.
 const READER: u64 = 1 << 40;
@@ -48,6 +51,12 @@ impl Sqlite {
         }
     }
 
+    /// A connection gives back the lock that it has kept, and does not keep the log open any more.
+    pub(super) fn note_closed(&mut self, session: SessionId) {
+        self.world.footprint.write(READER + u64::from(session.0));
+        self.note_release(session, self.session(session).kept >= Lock::Reserved);
+    }
+
     pub(super) fn note_writer(&mut self) {
         self.world.footprint.write(WRITER);
     }
@@ -65,6 +74,22 @@ impl Sqlite {
     pub(super) fn note_query(&mut self) {
         self.world.footprint.read(COMMITS);
         self.note_clock(false);
+    }
+
+    /// A connection plans a statement: by its snapshot, or by what is committed.
+    pub(super) fn note_schema(&mut self, session: SessionId) {
+        if self.session(session).snapshot.is_none() {
+            self.world.footprint.read(SCHEMA);
+        }
+    }
+
+    /// A connection looks at the journal mode, which a commit changes.
+    pub(super) fn note_mode(&mut self) {
+        self.world.footprint.read(COMMITS);
+    }
+
+    pub(super) fn note_new_schema(&mut self) {
+        self.world.footprint.write(SCHEMA);
     }
 
     pub(super) fn note_commit(&mut self) {

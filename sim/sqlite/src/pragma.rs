@@ -170,8 +170,7 @@ impl Sqlite {
                 self.pragma(session, schema, name, Some(number))
             }
             ("user_version" | "application_id", None) => {
-                let committed = self.file().image.clone();
-                let numbers = self.session(session).image(&committed).numbers;
+                let numbers = self.read_file(session)?;
                 let number = numbers[usize::from(word == "application_id")];
                 Ok(reply(&word, int(number.into())))
             }
@@ -181,7 +180,7 @@ impl Sqlite {
                 Ok(reply("", None))
             }
             ("integrity_check" | "quick_check", None) => {
-                self.refused_read(session)?;
+                self.read_file(session)?;
                 Ok(reply(&word, Some(Value::text("ok"))))
             }
             ("wal_checkpoint", how) => {
@@ -189,13 +188,8 @@ impl Sqlite {
                 self.checkpoint(session, how)
             }
             ("data_version", None) => {
-                self.refused_read(session)?;
-                let (version, wal) = (self.file().version, self.file().wal);
-                let state = self.session_mut(session);
-                if state.lock == Lock::None {
-                    state.see(version, wal);
-                }
-                let (news, _) = state.data_version;
+                self.read_file(session)?;
+                let (news, _) = self.session(session).data_version;
                 Ok(reply("data_version", int(1 + news)))
             }
             ("encoding", None) => Ok(reply("encoding", Some(Value::text("UTF-8")))),
@@ -276,7 +270,19 @@ impl Sqlite {
         }
     }
 
-    /// A question about the file needs to read it.
+    /// Reads the file as a query does; gives the numbers that it keeps for its program.
+    fn read_file(&mut self, session: SessionId) -> Result<[i32; 2], Halt> {
+        self.lock_shared(session)
+            .map_err(|refused| self.refused(session, refused, true, Need::Read))?;
+        let state = self.session(session);
+        let numbers = state.image(&self.file().image).numbers;
+        if !state.in_transaction {
+            self.commit(session)?;
+        }
+        Ok(numbers)
+    }
+
+    /// A look at the file that keeps no lock.
     fn refused_read(&mut self, session: SessionId) -> Result<(), Halt> {
         self.note_shared(session);
         let reads = self.session(session).lock != Lock::None;

@@ -222,7 +222,7 @@ impl SessionState {
             self.counts.hash(digest);
             self.log_mark.hash(digest);
             let (version, seen) = self.data_version;
-            (version, seen == Some(committed)).hash(digest);
+            (version, seen.map(|seen| seen == committed)).hash(digest);
         }
         if let Some(flight) = &self.flight {
             flight.request.hash(digest);

@@ -59,6 +59,7 @@ impl Sqlite {
             }
             return self.control(session, control, parsed);
         }
+        self.note_schema(session);
         let plan = self.plan(session, parsed).map_err(Halt::error)?;
         let (writes, reads) = self.needs(session, &plan);
         if writes && self.session(session).settings.query_only {
@@ -180,9 +181,8 @@ impl Sqlite {
         let drawn = (session, state.drawn);
         let now = self.now();
         let mut exec = Exec::new(image.clone(), args, now, settings, counts, drawn);
-        if self.world.trace.is_on() {
+        if self.world.trace.wants_rows() {
             exec.tracing = Some(Tracing {
-                session,
                 snapshot: self.snapshot_number(session),
                 list: Vec::new(),
             });
@@ -239,8 +239,17 @@ impl Sqlite {
         for trace in tracing.into_iter().flat_map(|tracing| tracing.list) {
             let writes = matches!(trace, Trace::Write { .. });
             if keep || !writes {
-                self.world.trace.push(trace);
+                self.world.trace.push(session, trace);
             }
+        }
+        let before = self.session(session).drawn;
+        if drawn != before {
+            self.world.trace.push(session, Trace::Draws(before));
+        }
+        if let PlanKind::Ddl(ddl) = &plan.kind
+            && let Some(what) = ddl.rewrites_rows().filter(|_| keep)
+        {
+            self.world.trace.push(session, Trace::Lost(what));
         }
         let (after, temporary) = exec.image.part(&file);
         let schema_changed = !Rc::ptr_eq(&after.schema, &file);

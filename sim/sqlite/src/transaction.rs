@@ -73,7 +73,7 @@ impl Sqlite {
     pub(super) fn commit(&mut self, session: SessionId) -> Result<(), Halt> {
         let state = self.session(session);
         if state.lock < Lock::Reserved {
-            self.world.trace.push(Trace::Committed(session, None));
+            self.world.trace.push(session, Trace::Committed(None));
             self.end(session);
             return Ok(());
         }
@@ -91,12 +91,15 @@ impl Sqlite {
         }
         if !dirty {
             // Nothing was written; a rollback journal wanted to be alone all the same.
-            self.world.trace.push(Trace::Committed(session, None));
+            self.world.trace.push(session, Trace::Committed(None));
             self.end(session);
             return Ok(());
         }
         let work = self.session_mut(session).work.take();
         if let Some(work) = &work {
+            if !Rc::ptr_eq(&work.schema, &self.file().image.schema) {
+                self.note_new_schema();
+            }
             for table in work.changed_tables(&self.file().image) {
                 self.note_table(table, true);
             }
@@ -113,8 +116,9 @@ impl Sqlite {
         file.version += 1;
         let version = file.version;
         self.session_mut(session).data_version.1 = Some(version);
-        let trace = Trace::Committed(session, Some(version));
-        self.world.trace.push(trace);
+        self.world
+            .trace
+            .push(session, Trace::Committed(Some(version)));
         self.world.counters_mut().committed += 1;
         self.touch_sessions();
         self.end(session);
@@ -126,7 +130,7 @@ impl Sqlite {
         if self.session(session).temporary_before.is_some() {
             self.session_mut(session).temporary_before = None;
         }
-        self.rollback(session);
+        self.release(session);
     }
 
     /// `VACUUM` writes the whole file anew. Rows of tables without a key and without an index are numbered
@@ -156,16 +160,18 @@ impl Sqlite {
 
     /// Ends the transaction and forgets what it did.
     pub(super) fn rollback(&mut self, session: SessionId) {
+        self.world.trace.push(session, Trace::RolledBack);
+        self.release(session);
+    }
+
+    fn release(&mut self, session: SessionId) {
         let state = self.session(session);
         if state.lock == Lock::None && !state.in_transaction {
             return;
         }
-        let wrote = state.lock >= Lock::Reserved;
-        // After a commit nothing is open any more.
-        self.world.trace.push(Trace::RolledBack(session));
-        let state = self.session(session);
-        if state.lock != Lock::None {
-            self.note_release(session, wrote);
+        let held = state.lock.max(state.kept);
+        if held != Lock::None {
+            self.note_release(session, held >= Lock::Reserved);
         }
         self.session_mut(session).release();
     }
@@ -205,7 +211,9 @@ impl Sqlite {
     /// `ROLLBACK TO`: the locks stay.
     pub(super) fn rollback_to(&mut self, session: SessionId, name: &str) -> Result<(), Halt> {
         let place = self.find_savepoint(session, name)?;
-        self.world.trace.push(Trace::Lost("ROLLBACK TO on SQLite"));
+        self.world
+            .trace
+            .push(session, Trace::Lost("ROLLBACK TO on SQLite"));
         let state = self.session_mut(session);
         state.savepoints.truncate(place + 1);
         state.work = state.savepoints[place].work.clone();
@@ -225,6 +233,7 @@ impl Sqlite {
 
     /// `PRAGMA journal_mode = ..`: the file must be nobody else's.
     pub(super) fn set_journal_mode(&mut self, session: SessionId, wal: bool) -> Result<(), Halt> {
+        self.note_mode();
         if self.file().wal == wal {
             return Ok(());
         }

@@ -12,6 +12,7 @@ use super::world::{
 };
 use crate::database::{Answer, Database, Footprint, Internal, Progress, Request, Submitted};
 use crate::host::{Event, Given};
+use crate::trace::{Detail, Tracer};
 
 impl<D: Database> World<D> {
     /// Carries out a choice that [`choices`](World::choices) listed.
@@ -38,7 +39,7 @@ impl<D: Database> World<D> {
     /// Whether somebody keeps the statements of a run, or the rows that they read and write.
     #[inline]
     pub(super) fn is_audited(&self) -> bool {
-        self.serial.is_some() || self.history.is_some()
+        self.detail != Detail::Nothing
     }
 
     /// Carries out a choice of which somebody wants to know more than the state behind it.
@@ -58,16 +59,21 @@ impl<D: Database> World<D> {
         if records && !self.tracking {
             self.db.end_footprint();
         }
-        if self.serial.is_some() {
-            self.forget_rolled_back();
-        }
         result
     }
 
     fn carry_out_watched(&mut self, choice: Choice) -> Result<(), Flaw> {
-        self.begin_trace();
+        if self.is_audited()
+            && let Some(tracer) = self.db.tracer()
+        {
+            tracer.begin(self.detail);
+        }
         let carried = self.carry_out(choice);
-        let traced = self.end_trace();
+        let mut traced = Ok(());
+        if self.is_audited() {
+            self.traces = self.db.tracer().map(Tracer::end).unwrap_or_default();
+            traced = self.extend_logs().and(self.extend_history());
+        }
         if !self.contention.found {
             self.meet();
         }
@@ -259,7 +265,7 @@ impl<D: Database> World<D> {
         let now_micros = self.db.now_micros();
         let progress = self.db.submit(self.server_id(line), request);
         if let Some(serial) = &mut self.serial {
-            serial.sent(line, request, now_micros + self.db.delay_micros());
+            serial.sent(line, request, now_micros);
         }
         self.note_progress(line, &progress);
         progress

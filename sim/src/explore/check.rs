@@ -82,6 +82,7 @@ impl Checks {
                 self.check(world, |property| property.when == When::AtEnd)?;
                 world.judge_end()?;
                 world.judge_serial()?;
+                world.check_pool()?;
             }
             End::Stuck if !self.may_hang => {
                 return Err(Flaw::Violation {
@@ -150,7 +151,7 @@ fn describe_rows(rows: &[Row]) -> String {
 
 impl<D: Database> World<D> {
     /// What kind of end a state without work is.
-    fn end(&mut self) -> End {
+    pub(super) fn end(&mut self) -> End {
         let waits = |phase: Phase| phase == Phase::Running;
         if !self.processes.iter().any(|process| waits(process.phase)) {
             return End::Over;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use rowlock_model::{Guarantee, Row};
+use rowlock_model::Guarantee;
 
 use super::history::{Scan, State, Status, Version};
 
@@ -134,15 +134,26 @@ impl State {
 
     /// What a search saw of other transactions, and what it did not.
     fn scan(&self, at: usize, scan: &Scan, edges: &mut Vec<Edge>) {
-        for chain in self.chains.iter().filter(|chain| chain.table == scan.table) {
-            let passes = |row: &Option<Row>| match row {
-                None => Some(false),
-                Some(row) => scan.condition.test(row),
+        for (number, chain) in self.chains.iter().enumerate() {
+            let commits = scan
+                .except
+                .get(&number)
+                .map_or(Some(scan.seen), |seen| *seen);
+            let Some(commits) = commits.filter(|_| chain.table == scan.table) else {
+                continue;
             };
-            let mut before = Some(false);
-            for version in chain.versions.iter().filter(|v| self.is_kept(v)) {
-                let now = passes(&version.row);
-                let changed = matches!((before, now), (Some(a), Some(b)) if a != b);
+            let mut before = None;
+            let mut versions = chain.versions.iter().filter(|v| self.is_kept(v)).peekable();
+            while let Some(version) = versions.next() {
+                // Others see only the last version that a transaction makes of a row.
+                if !scan.everything && versions.peek().is_some_and(|next| next.by == version.by) {
+                    continue;
+                }
+                let now = version
+                    .row
+                    .as_ref()
+                    .and_then(|row| scan.condition.learn(row));
+                let changed = before != now;
                 before = now;
                 let Some(by) = version.by.filter(|by| *by != at && changed) else {
                     continue;
@@ -152,7 +163,7 @@ impl State {
                 };
                 let seen = match scan.everything {
                     true => version.event < scan.event,
-                    false => order < scan.seen,
+                    false => order < commits,
                 };
                 edges.push(match seen {
                     true => Edge {

@@ -17,7 +17,7 @@ use super::error::ExploreError;
 use super::history::History;
 use super::monitor::{Monitor, NoDeadlock, Numbered, NumberedMonitor, StateProperty, When};
 use super::program::{Ending, ProcessSpec, StepEnding, Worker};
-use super::random::{Random, Sampler};
+use super::random::{FOUND_NOTHING, Random, Sampler};
 use super::reduce::{Broken, Reducer, Reductions};
 use super::replay::Replayed;
 use super::search::{Found, OnProgress, Search, Until};
@@ -27,6 +27,7 @@ use super::trie::Trie;
 use super::world::{Flaw, World};
 use crate::database::{Answer, Database, Matters, Progress as Reached, Request, StatementId};
 use crate::remember::Remembering;
+use crate::trace::Detail;
 
 /// Explores what processes do to each other in one database.
 ///
@@ -525,7 +526,7 @@ impl<D: Database> Explorer<D> {
             (None, None) => match run.vacuous(sampled.ends) {
                 Some(why) => Verdict::Vacuous(why),
                 None => {
-                    let what = format!("{} random executions found nothing", sampled.executions);
+                    let what = format!("{} {FOUND_NOTHING}", sampled.executions);
                     Verdict::Incomplete(match sampled.seen {
                         Some(seen) => format!("{what}: {seen}"),
                         None => what,
@@ -600,6 +601,7 @@ impl<D: Database> Explorer<D> {
             anomalies.retain(|wanted| Guarantee::ANOMALIES.contains(wanted));
             if !anomalies.is_empty() {
                 world.history = Some(Box::new(History::new(&anomalies)));
+                world.detail = Detail::Rows;
             }
             if self.guarantees.contains(&Guarantee::Serializable) {
                 world.keep_logs();
@@ -865,7 +867,7 @@ impl<D: Database> Run<D> {
                 .any(|monitor| monitor.judges_ends())
             || self.world.serial.is_some();
         if ends == 0 && asks_about_ends {
-            return Some("no run came to its end within the bounds".to_owned());
+            return Some(NO_END.to_owned());
         }
         if self.contention_expected && !self.world.contention.found {
             return Some("nothing contended".to_owned());
@@ -873,6 +875,9 @@ impl<D: Database> Run<D> {
         None
     }
 }
+
+/// Why a question about the ends of runs may be empty.
+pub(super) const NO_END: &str = "no run came to its end within the bounds";
 
 /// Behind what is not modelled nothing is left out.
 fn without_what_is_not_modelled<T>(flaw: Flaw) -> Result<Option<T>, ExploreError> {

@@ -19,14 +19,15 @@ use std::fmt::Write as _;
 use std::hash::Hash;
 use std::rc::Rc;
 
-use rowlock_model::{Guarantee, Row, Value};
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{Guarantee, Row};
+use rustc_hash::FxHashMap;
 
 use super::cycles::Finding;
 use super::world::{Flaw, World};
 use crate::database::Database;
-use crate::trace::{Condition, Sees, Trace, is_same};
+use crate::trace::{Condition, Search, Sees, Trace, is_same};
 use crate::world::Digest;
-use rowlock_model::verdict::Unsupported;
 
 /// How a transaction stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -53,9 +54,11 @@ pub(super) struct Transaction {
 #[derive(Clone, Debug)]
 pub(super) struct Scan {
     pub(super) table: u32,
-    pub(super) condition: Rc<Condition>,
+    pub(super) condition: Condition,
     /// How many of the commits that wrote something it sees.
     pub(super) seen: u32,
+    /// Chains of which it sees so many commits instead, or nothing: it has passed over them.
+    pub(super) except: BTreeMap<usize, Option<u32>>,
     pub(super) everything: bool,
     pub(super) event: u32,
 }
@@ -93,6 +96,34 @@ pub(super) struct State {
     events: u32,
 }
 
+/// The versions that were there before anybody began, as far as any path has met them.
+#[derive(Debug, Default)]
+struct First(FxHashMap<(u32, Row), Vec<Row>>);
+
+impl First {
+    /// What the chain of such a version is known by. Equal rows are numbered as they are met.
+    fn name(&mut self, table: u32, row: &Row) -> u128 {
+        let equal = self.0.entry((table, Row::clone(row))).or_default();
+        let nth = equal.iter().position(|other| is_same(other, row));
+        let nth = nth.unwrap_or_else(|| {
+            equal.push(Row::clone(row));
+            equal.len() - 1
+        });
+        let mut digest = Digest::new(0x696e_6974);
+        (table, row, nth).hash(&mut digest);
+        digest.finish128()
+    }
+}
+
+/// What is needed while the traces of one step are taken over.
+struct Taking<'a> {
+    first: &'a mut First,
+    /// The number of the session of the first line.
+    base: u8,
+    /// The chains that were passed over.
+    skipped: Vec<usize>,
+}
+
 /// What is known of the present path.
 #[derive(Debug, Default)]
 pub(crate) struct History {
@@ -101,6 +132,7 @@ pub(crate) struct History {
     before: Vec<Rc<State>>,
     hash: u128,
     hashes: Vec<u128>,
+    first: First,
     /// The events of the cycle that was found last.
     pub(super) matters: Vec<usize>,
 }
@@ -132,8 +164,13 @@ impl History {
         self.hash
     }
 
-    /// Takes over what a step did; `waits` if its statement is not done, and will do it all again.
-    fn add(&mut self, traces: Vec<(usize, Trace)>, waits: bool) -> bool {
+    /// How many numbers were given out that the hash depends on.
+    pub(super) fn numbered(&self) -> usize {
+        self.first.0.values().map(Vec::len).sum()
+    }
+
+    /// Takes over what a step did; whether a transaction is over.
+    fn add(&mut self, traces: &[(SessionId, Trace)], base: u8) -> bool {
         self.before.push(Rc::clone(&self.state));
         self.hashes.push(self.hash);
         let state = Rc::make_mut(&mut self.state);
@@ -142,8 +179,13 @@ impl History {
             return false;
         }
         let mut ended = false;
-        for (line, trace) in traces {
-            ended |= state.add(line, trace, waits);
+        let taking = &mut Taking {
+            first: &mut self.first,
+            base,
+            skipped: Vec::new(),
+        };
+        for (session, trace) in traces {
+            ended |= state.add(usize::from(session.0 - base), trace.clone(), taking);
         }
         self.hash = state.digest();
         ended
@@ -151,20 +193,25 @@ impl History {
 }
 
 impl State {
-    fn open(&mut self, line: usize) -> usize {
+    fn line(&mut self, line: usize) -> &mut (Option<usize>, u32) {
         if self.lines.len() <= line {
             self.lines.resize(line + 1, (None, 0));
         }
-        let (open, count) = &mut self.lines[line];
+        &mut self.lines[line]
+    }
+
+    fn open(&mut self, line: usize) -> usize {
+        let at = self.transactions.len();
+        let (open, count) = self.line(line);
         if let Some(open) = *open {
             return open;
         }
-        let at = self.transactions.len();
         *open = Some(at);
         *count += 1;
+        let number = *count;
         self.transactions.push(Transaction {
             line,
-            number: *count,
+            number,
             status: Status::Open,
             reads: BTreeMap::new(),
             scans: Vec::new(),
@@ -173,49 +220,53 @@ impl State {
     }
 
     fn end(&mut self, line: usize, status: Status) -> bool {
-        let Some((open, _)) = self.lines.get_mut(line) else {
-            return false;
-        };
-        let Some(at) = open.take() else {
+        let Some(at) = self.line(line).0.take() else {
             return false;
         };
         self.transactions[at].status = status;
         true
     }
 
+    fn search(&mut self, line: usize, search: Search, taking: &mut Taking<'_>) {
+        let all = self.numbers.len() as u32;
+        let mut except = BTreeMap::new();
+        if search.skips {
+            except.extend(taking.skipped.iter().map(|chain| (*chain, None)));
+        }
+        for row in &search.rechecked {
+            except.insert(self.find(search.table, row, taking).0, Some(all));
+        }
+        let scan = Scan {
+            table: search.table,
+            condition: search.condition,
+            seen: match search.sees {
+                Sees::Upto(number) => self.numbers.partition_point(|n| *n <= number) as u32,
+                Sees::Committed | Sees::Everything => all,
+            },
+            except,
+            everything: search.sees == Sees::Everything,
+            event: self.events - 1,
+        };
+        let at = self.open(line);
+        self.transactions[at].scans.push(scan);
+    }
+
     /// Whether a transaction is over now.
-    fn add(&mut self, line: usize, trace: Trace, waits: bool) -> bool {
+    fn add(&mut self, line: usize, trace: Trace, taking: &mut Taking<'_>) -> bool {
         let event = self.events - 1;
         match trace {
-            Trace::Scan {
-                table,
-                condition,
-                sees,
-                ..
-            } if !waits => {
-                let seen = match sees {
-                    Sees::Upto(number) => self.numbers.partition_point(|n| *n <= number) as u32,
-                    Sees::Committed | Sees::Everything => self.numbers.len() as u32,
-                };
-                let at = self.open(line);
-                self.transactions[at].scans.push(Scan {
-                    table,
-                    condition,
-                    seen,
-                    everything: sees == Sees::Everything,
-                    event,
-                });
-            }
-            Trace::Read { table, row, .. } if !waits => {
-                let place = self.find(table, &row);
+            Trace::Search(search) => self.search(line, search, taking),
+            Trace::Read { table, row } => {
+                let place = self.find(table, &row, taking);
                 let at = self.open(line);
                 let reads = &mut self.transactions[at].reads;
                 reads.entry(place).or_insert(event);
             }
-            Trace::Scan { .. } | Trace::Read { .. } => {}
-            Trace::Write {
-                table, old, new, ..
-            } => {
+            Trace::Skipped { table, row } => {
+                let (chain, _) = self.find(table, &row, taking);
+                taking.skipped.push(chain);
+            }
+            Trace::Write { table, old, new } => {
                 let at = self.open(line);
                 let version = Version {
                     row: new,
@@ -225,7 +276,7 @@ impl State {
                 };
                 match old {
                     Some(old) => {
-                        let (chain, _) = self.find(table, &old);
+                        let (chain, _) = self.find(table, &old, taking);
                         self.chains[chain].versions.push(version);
                     }
                     None => {
@@ -250,8 +301,16 @@ impl State {
                 }
             }
             Trace::Undone { table, row, ended } => {
-                let (chain, at) = self.find(table, &row);
-                let at = at + usize::from(ended);
+                let (chain, at) = self.find(table, &row, taking);
+                let at = match ended {
+                    true => {
+                        let mut versions = self.chains[chain].versions.iter();
+                        versions
+                            .rposition(|v| v.row.is_none() && !v.undone)
+                            .unwrap_or(usize::MAX)
+                    }
+                    false => at,
+                };
                 let mut transactions = self.transactions.iter();
                 let is_read = transactions.any(|t| t.reads.contains_key(&(chain, at)));
                 let versions = &mut self.chains[chain].versions;
@@ -264,36 +323,37 @@ impl State {
                     versions.remove(at);
                 }
             }
-            Trace::Committed(_, number) => {
+            Trace::Committed(number) => {
                 let order = number.map(|_| self.numbers.len() as u32);
                 self.numbers.extend(number);
                 return self.end(line, Status::Committed(order));
             }
-            Trace::RolledBack(_) => return self.end(line, Status::RolledBack),
-            Trace::Lost(_) => {}
+            Trace::RolledBack => return self.end(line, Status::RolledBack),
+            Trace::Prepared(seat) => {
+                self.line(usize::from(seat.0 - taking.base)).0 = self.line(line).0.take();
+            }
+            Trace::Implicit
+            | Trace::Began(_)
+            | Trace::Routed(_)
+            | Trace::Draws(_)
+            | Trace::Lost(_) => {}
         }
         false
     }
 
     /// The chain and the version that an image belongs to; a chain of its own if it is new.
-    fn find(&mut self, table: u32, row: &Row) -> (usize, usize) {
-        for same in [is_same as fn(&Row, &Row) -> bool, is_like] {
-            for (at, chain) in self.chains.iter().enumerate().rev() {
-                if chain.table != table {
-                    continue;
-                }
-                let mut versions = chain.versions.iter().enumerate().rev();
-                let found = versions.find(|(_, v)| v.row.as_ref().is_some_and(|r| same(r, row)));
-                if let Some((version, _)) = found {
-                    return (at, version);
-                }
+    fn find(&mut self, table: u32, row: &Row, taking: &mut Taking<'_>) -> (usize, usize) {
+        let is_it = |v: &Version| v.row.as_ref().is_some_and(|image| is_same(image, row));
+        for (at, chain) in self.chains.iter().enumerate().rev() {
+            if chain.table == table
+                && let Some(version) = chain.versions.iter().rposition(is_it)
+            {
+                return (at, version);
             }
         }
-        let mut digest = Digest::new(0x696e_6974);
-        (table, &row[..]).hash(&mut digest);
         self.chains.push(Chain {
             table,
-            name: digest.finish128(),
+            name: taking.first.name(table, row),
             versions: vec![Version {
                 row: Some(Row::clone(row)),
                 by: None,
@@ -310,6 +370,36 @@ impl State {
             let transaction = &self.transactions[at];
             (transaction.line, transaction.number)
         })
+    }
+
+    fn scan_digest(&self, scan: &Scan) -> u128 {
+        let mut digest = Digest::new(0x6869_7333);
+        (
+            scan.table,
+            scan.condition.name(),
+            scan.seen,
+            scan.everything,
+        )
+            .hash(&mut digest);
+        let except = scan
+            .except
+            .iter()
+            .map(|(chain, seen)| (self.chains[*chain].name, *seen));
+        except.collect::<BTreeSet<_>>().hash(&mut digest);
+        if scan.everything {
+            // No commit says what it has seen.
+            let seen = |chain: &Chain| {
+                let before = |v: &&Version| v.by.is_some() && v.event < scan.event;
+                let count = chain.versions.iter().filter(before).count();
+                (chain.table == scan.table && count > 0).then_some((chain.name, count))
+            };
+            self.chains
+                .iter()
+                .filter_map(seen)
+                .collect::<BTreeSet<_>>()
+                .hash(&mut digest);
+        }
+        digest.finish128()
     }
 
     fn digest(&self) -> u128 {
@@ -338,7 +428,7 @@ impl State {
             reads.sort_unstable();
             reads.hash(&mut digest);
             let scans = transaction.scans.iter();
-            let scans = scans.map(|s| (s.table, s.condition.name(), s.seen, s.everything));
+            let scans = scans.map(|scan| self.scan_digest(scan));
             scans.collect::<BTreeSet<_>>().hash(&mut digest);
             sum = sum.wrapping_add(digest.finish128());
         }
@@ -355,57 +445,21 @@ impl State {
     }
 }
 
-/// Whether an image may be that of a version: columns that were not read are NULL.
-fn is_like(version: &Row, row: &Row) -> bool {
-    let same = |(a, b): (&Value, &Value)| a == b || b.is_null();
-    version.iter().zip(row.iter()).all(same)
-}
-
 impl<D: Database> World<D> {
-    /// Before a step: from now on the server tells what it reads and writes.
-    pub(super) fn begin_trace(&mut self) {
-        if self.history.is_some()
-            && let Some(tracer) = self.db.tracer()
-        {
-            tracer.begin();
-        }
-    }
-
     /// After a step: takes over what it read and wrote, and looks for what is wrong if a transaction
     /// is over.
-    pub(super) fn end_trace(&mut self) -> Result<(), Flaw> {
-        if self.history.is_none() {
-            return Ok(());
-        }
-        let unsupported = |what: &str| {
-            Err(Flaw::Unsupported(Unsupported {
-                what: format!("anomalies of {what}"),
-                sql: None,
-                position: None,
-            }))
-        };
-        let Some(tracer) = self.db.tracer() else {
-            return unsupported("this database");
-        };
-        let mut traces = Vec::new();
-        for trace in tracer.end() {
-            let session = match &trace {
-                Trace::Scan { session, .. }
-                | Trace::Read { session, .. }
-                | Trace::Write { session, .. }
-                | Trace::Committed(session, _)
-                | Trace::RolledBack(session) => Some(*session),
-                Trace::Undone { .. } => None,
-                Trace::Lost(what) => return unsupported(what),
-            };
-            let line = session.map_or(0, |session| self.line_of(session));
-            traces.push((line, trace));
-        }
-        let waits = self.happened.waits || self.happened.pauses;
+    pub(super) fn extend_history(&mut self) -> Result<(), Flaw> {
         let Some(history) = &mut self.history else {
             return Ok(());
         };
-        if !history.add(traces, waits) {
+        let lost = self.traces.iter().find_map(|(_, trace)| match trace {
+            Trace::Lost(what) => Some(*what),
+            _ => None,
+        });
+        if let Some(what) = lost.or(self.db.tracer().is_none().then_some("this database")) {
+            return Err(Flaw::not_modelled(format!("anomalies of {what}")));
+        }
+        if !history.add(&self.traces, self.base) {
             return Ok(());
         }
         let Some(finding) = history.state.findings(&history.wanted) else {

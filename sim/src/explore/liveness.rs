@@ -1,7 +1,7 @@
 //! What can go on for ever: questions about the whole graph of states, with nothing left out.
 //!
 //! * *can finish*: from every state there is a way to one in which every process is done or has
-//!   crashed. Asked backwards from those states.
+//!   crashed, without another fault. Asked backwards from those states.
 //! * *no starvation*: there is no fair loop in which others commit again and again while some process,
 //!   which is not done, does not ([`starvation`]).
 //!
@@ -12,14 +12,15 @@ use rowlock_model::{ErrorClass, Guarantee};
 use rustc_hash::FxHashMap;
 
 use super::check::{Checks, End};
-use super::choices::is_work;
+use super::choices::{is_fault, is_work};
 use super::error::ExploreError;
 use super::graph;
 use super::hash::Key;
 use super::search::{OnProgress, Progress};
-use super::starvation;
+use super::starvation::{self, How};
 use super::world::{Flaw, Phase, World};
 use crate::database::{Answer, Database};
+use crate::trace::{Detail, Trace};
 
 /// Transitions between two reports.
 const REPORT_EVERY: u64 = 8_192;
@@ -35,14 +36,18 @@ pub(super) struct Edge {
     pub(super) commits: bool,
     /// A statement was refused so that it should be tried again.
     pub(super) refused: bool,
+    /// `SKIP LOCKED` has passed over rows and found no other.
+    pub(super) skipped: bool,
+    /// A change was committed, or `SKIP LOCKED` has found a row.
+    pub(super) gets: bool,
 }
 
 /// A state of the graph.
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
     pub(super) edges: Vec<Edge>,
-    /// Every process is done or has crashed, or only the bounds end the run here.
-    over: bool,
+    /// The run is over here, or would go on if the bounds let more time pass.
+    end: Option<End>,
     /// Processes that are not done, a bit each.
     pub(super) running: u128,
 }
@@ -52,6 +57,8 @@ pub(super) struct State {
 pub(crate) enum Liveness {
     /// Nothing is wrong.
     Live,
+    /// No run without a fault comes to its end, but with more time one might.
+    Cut,
     /// A limit was hit; which one.
     Stopped(String),
     /// Something is: the property, what was seen, a way to the place, and which of its events make
@@ -96,7 +103,12 @@ impl<'a, D: Database> Graph<'a, D> {
         progress: &mut OnProgress<'_>,
     ) -> Result<Liveness, ExploreError> {
         let mark = self.world.mark();
+        let detail = self.world.detail;
+        if wanted.contains(&Guarantee::NoStarvation) {
+            self.world.detail = Detail::Rows;
+        }
         let built = self.build(progress);
+        self.world.detail = detail;
         self.world.undo_to(mark);
         match built {
             Ok(None) => {}
@@ -114,6 +126,9 @@ impl<'a, D: Database> Graph<'a, D> {
             && let Some(found) = self.starved()
         {
             return Ok(found);
+        }
+        if wanted.contains(&Guarantee::CanFinish) && !self.leads_to(&[End::Over])[0] {
+            return Ok(Liveness::Cut);
         }
         Ok(Liveness::Live)
     }
@@ -150,7 +165,11 @@ impl<'a, D: Database> Graph<'a, D> {
                 Answer::Batch(Ok(batch)) => batch.replies.iter().any(|r| &*r.tag == "COMMIT"),
                 _ => false,
             });
-            let commits = ends_block || self.world.db.committed_version() != before;
+            let changes = self.world.db.committed_version() != before;
+            let has = |is: fn(&Trace) -> bool| self.world.traces.iter().any(|(_, trace)| is(trace));
+            let finds = has(|trace| matches!(trace, Trace::Search(search) if search.skips))
+                && has(|trace| matches!(trace, Trace::Read { .. }));
+            let skipped = !finds && has(|trace| matches!(trace, Trace::Skipped { .. }));
             let process = self.world.process_of(choice);
             let key = Key::from(self.world.fingerprint());
             let known = self.numbers.get(&key).copied();
@@ -162,8 +181,10 @@ impl<'a, D: Database> Graph<'a, D> {
                 to,
                 choice,
                 process,
-                commits,
+                commits: ends_block || changes,
                 refused,
+                skipped,
+                gets: changes || finds,
             });
             self.transitions += 1;
             match known {
@@ -208,14 +229,19 @@ impl<'a, D: Database> Graph<'a, D> {
         let choices = self.choices();
         let work = choices.iter().any(|choice| is_work(*choice));
         let ends = !work && !World::<D>::may_advance(&choices);
-        let over = ends && self.checks.end(self.world)? != End::Stuck;
+        let end = match ends {
+            true => Some(self.checks.end(self.world)?),
+            // Somebody may poll for one who sleeps.
+            false if self.world.budget.clock == 0 => Some(self.world.end()),
+            false => None,
+        };
         let processes = self.world.processes.iter().enumerate();
         let running = processes
             .filter(|(_, process)| process.phase == Phase::Running)
             .fold(0u128, |all, (at, _)| all | 1 << (at % 128));
         self.states.push(State {
             edges: Vec::new(),
-            over,
+            end,
             running,
         });
         Ok(number)
@@ -237,15 +263,16 @@ impl<'a, D: Database> Graph<'a, D> {
         )
     }
 
-    /// A state from which no end can be reached.
-    fn trap(&self) -> Option<Liveness> {
+    /// Of each state, whether there is a way from it to such an end. Nobody can count on a fault.
+    fn leads_to(&self, ends: &[End]) -> Vec<bool> {
         let mut backward: Vec<Vec<u32>> = vec![Vec::new(); self.states.len()];
         for (from, state) in self.states.iter().enumerate() {
-            for edge in &state.edges {
+            for edge in state.edges.iter().filter(|edge| !is_fault(edge.choice)) {
                 backward[edge.to as usize].push(from as u32);
             }
         }
-        let mut good: Vec<bool> = self.states.iter().map(|state| state.over).collect();
+        let is_end = |state: &State| state.end.is_some_and(|end| ends.contains(&end));
+        let mut good: Vec<bool> = self.states.iter().map(is_end).collect();
         let mut queue: Vec<u32> = (0..self.states.len() as u32)
             .filter(|at| good[*at as usize])
             .collect();
@@ -256,6 +283,12 @@ impl<'a, D: Database> Graph<'a, D> {
                 }
             }
         }
+        good
+    }
+
+    /// A state from which no end can be reached.
+    fn trap(&self) -> Option<Liveness> {
+        let good = self.leads_to(&[End::Over, End::Cut]);
         let bad: Vec<u32> = (0..self.states.len() as u32)
             .filter(|at| !good[*at as usize])
             .collect();
@@ -301,9 +334,10 @@ impl<'a, D: Database> Graph<'a, D> {
         let detail = format!(
             "events {first} to {last} can happen again and again: {} {} while {} commits",
             name(found.who),
-            match found.is_refused {
-                true => "is refused",
-                false => "waits",
+            match found.how {
+                How::Refused => "is refused",
+                How::Waits => "waits",
+                How::Skipped => "finds every row locked",
             },
             others.join(", ")
         );

@@ -300,7 +300,12 @@ impl<'a, D: Database> Long<'a, D> {
                 .world
                 .serial
                 .as_ref()
-                .map_or(0, |serial| serial.numbered()),
+                .map_or(0, |serial| serial.numbered())
+                + self
+                    .world
+                    .history
+                    .as_ref()
+                    .map_or(0, |history| history.numbered()),
             rules: self.world.db.rules_version(),
             tells_apart: !self.world.may_exchange(),
         }
@@ -475,7 +480,7 @@ impl<'a, D: Database> Long<'a, D> {
 }
 
 /// What a checkpoint begins with. It has fingerprints: the number changes when they are made in another way.
-const MAGIC: &[u8] = b"rowlock checkpoint 2\n";
+const MAGIC: &[u8] = b"rowlock checkpoint 3\n";
 
 /// Numbers of eight bytes, and lists of them behind their length.
 struct Writer(Vec<u8>);

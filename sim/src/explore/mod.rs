@@ -40,6 +40,7 @@ mod footprints;
 mod graph;
 mod hash;
 mod history;
+mod leaks;
 mod liveness;
 mod long;
 mod minimise;

@@ -11,7 +11,7 @@ use super::anytime::{self, Bounded, Delays};
 use super::choices::is_fault;
 use super::dpor::{self, Traces};
 use super::error::ExploreError;
-use super::explorer::{Explorer, Run};
+use super::explorer::{Explorer, NO_END, Run};
 use super::liveness::{Graph, Liveness};
 use super::long::{Checkpoints, Long};
 use super::search::{OnProgress, Search, Until};
@@ -287,6 +287,7 @@ impl<D: Database> Run<D> {
         let graph = Graph::new(&mut self.world, &mut self.checks, limits);
         Ok(match graph.run(&wanted, progress)? {
             Liveness::Live => None,
+            Liveness::Cut => Some(Verdict::Vacuous(NO_END.to_owned())),
             Liveness::Stopped(limit) => Some(Verdict::Incomplete(limit)),
             Liveness::Violated(guarantee, detail, path, matters) => {
                 let replayed = self.world.replay(&mut self.checks, &path)?;

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::verdict::Unsupported;
 use rowlock_model::{Reply, Row};
 
-use super::serial::{NAME, Step};
+use super::serial::{NAME, Step, Transaction};
 use super::world::Flaw;
 use crate::database::{Answer, Database, Internal, Progress, Request};
 
@@ -57,10 +56,13 @@ fn is_same(a: &Answer, b: &Answer) -> bool {
     }
 }
 
+/// A transaction with its statements.
+pub(super) type Logged = (Transaction, Vec<Step>);
+
 /// The search for a serial order.
 pub(super) struct Orders<'a, D> {
     pub(super) sessions: Vec<Vec<SessionId>>,
-    pub(super) logs: &'a [Vec<Vec<Step>>],
+    pub(super) logs: &'a [Vec<Logged>],
     pub(super) requests: &'a [Request],
     pub(super) answers: &'a [Answer],
     /// Knows the texts of statements.
@@ -110,11 +112,7 @@ impl<D: Database> Orders<'_, D> {
         if self.known.len() > TRIED_MAX {
             let what =
                 format!("the guarantee `{NAME}` of a run with more than {TRIED_MAX} orders to try");
-            return Err(Flaw::Unsupported(Unsupported {
-                what,
-                sql: None,
-                position: None,
-            }));
+            return Err(Flaw::not_modelled(what));
         }
         for process in 0..self.logs.len() {
             let Some(transaction) = self.logs[process].get(done[process]) else {
@@ -148,8 +146,10 @@ impl<D: Database> Orders<'_, D> {
     }
 
     /// Runs a transaction; says what is answered differently.
-    fn run(&mut self, process: usize, transaction: &[Step]) -> Option<String> {
-        for step in transaction {
+    fn run(&mut self, process: usize, (transaction, steps): &Logged) -> Option<String> {
+        let session = self.sessions[process][usize::from(transaction.local)];
+        for step in steps {
+            self.db.repeat(session, step.chance);
             self.db.set_now_micros(step.start_micros);
             let (request, text) = match &self.requests[step.request as usize] {
                 Request::Exec(statement, args) => {
@@ -159,7 +159,6 @@ impl<D: Database> Orders<'_, D> {
                 }
                 Request::Batch(text) => (Request::Batch(text.clone()), text.clone()),
             };
-            let session = self.sessions[process][usize::from(step.local)];
             let expected = &self.answers[step.answer as usize];
             match self.submit(session, &request, step.end_micros) {
                 Progress::Done(answer) if is_same(&answer, expected) => {}
@@ -173,9 +172,10 @@ impl<D: Database> Orders<'_, D> {
                 Progress::Waits | Progress::Pauses => return Some(format!("`{text}` waits")),
             }
         }
-        // It was committed by the beginning of the next one.
-        let session = self.sessions[process][usize::from(transaction.last()?.local)];
-        if self.db.has_transaction(session) {
+        if transaction.closes {
+            self.db.terminate(session);
+        } else if self.db.has_transaction(session) {
+            // The next statement has committed it.
             self.db.submit(session, &Request::Batch("COMMIT".into()));
         }
         None

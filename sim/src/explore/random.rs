@@ -3,7 +3,7 @@
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use rowlock_model::schedule::Choice;
-use rowlock_model::verdict::Unsupported;
+use rowlock_model::verdict::{Unsupported, Verdict};
 
 use super::check::Checks;
 use super::choices::is_work;
@@ -27,6 +27,17 @@ pub struct Random {
     /// Whether distinct states are counted, which tells how much was not seen. That needs the
     /// fingerprint of every state.
     pub coverage: bool,
+}
+
+/// What is said of executions that all came to their ends, behind their number.
+pub(super) const FOUND_NOTHING: &str = "random executions found nothing";
+
+impl Random {
+    /// Whether this is the verdict of random executions that have all run and found nothing, and not of some
+    /// that a limit has cut short.
+    pub fn found_nothing(verdict: &Verdict) -> bool {
+        matches!(verdict, Verdict::Incomplete(why) if why.contains(FOUND_NOTHING))
+    }
 }
 
 impl Default for Random {

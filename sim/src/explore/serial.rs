@@ -14,20 +14,25 @@
 //! Exchanging identical workers is switched off.
 //!
 //! Answers are compared as sets of rows: order without `ORDER BY` is left open by SQL. Each statement
-//! runs again at the time at which it ran.
+//! runs again at the time at which it ran, with the random values and the server connection that it had.
+//!
+//! The server tells where transactions end. A log cannot be cut inside of a request, so the transactions of a script
+//! or of a chain stay together. If that has a serial order, there is one; if not, nothing is known.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::hash::Hash;
 
+use rowlock_model::ErrorClass;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Dialect, ErrorClass, Reply};
 use rustc_hash::FxHashMap;
 
 use super::hash::mix;
-use super::orders::{Orders, contents};
-use super::world::{Client, Flaw, Phase, World, open_session};
+use super::orders::{Logged, Orders, contents};
+use super::world::{Flaw, Line, World, open_session};
 use crate::database::{Answer, Database, Progress, Request};
-use rowlock_model::verdict::Unsupported;
+use crate::trace::{Chance, Detail, Trace};
+use crate::world::Digest;
 
 /// The name of the property.
 pub(super) const NAME: &str = rowlock_model::Guarantee::Serializable.name();
@@ -38,13 +43,24 @@ type LogId = u32;
 /// One statement of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Step {
-    /// The session, by its number in its process.
-    pub(super) local: u16,
     pub(super) request: u32,
     pub(super) answer: u32,
     /// When it began, and when it was answered.
     pub(super) start_micros: i64,
     pub(super) end_micros: i64,
+    pub(super) chance: Chance,
+}
+
+/// What a session has done that nobody comes between in a serial run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Transaction {
+    /// The session, by its number in its process.
+    pub(super) local: u16,
+    steps: LogId,
+    /// It is more than one transaction, or a part of it is missing.
+    is_inexact: bool,
+    /// The session ends behind it.
+    pub(super) closes: bool,
 }
 
 /// What a session has done in its open transaction, and what it is at.
@@ -55,6 +71,28 @@ struct Open {
     flight: u32,
     /// When that began; the server has it in its own state.
     start_micros: i64,
+    chance: Chance,
+    /// How transactions have ended since the log began.
+    ends: Ends,
+    /// Its last transaction has left it with locks.
+    keeps_locks: bool,
+}
+
+/// Ends of transactions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Ends {
+    committed: bool,
+    rolled_back: bool,
+    /// See [`Transaction::is_inexact`].
+    is_inexact: bool,
+}
+
+impl Ends {
+    fn add(&mut self, commits: bool) {
+        self.is_inexact |= self.committed || self.rolled_back;
+        self.committed |= commits;
+        self.rolled_back |= !commits;
+    }
 }
 
 enum Old {
@@ -69,7 +107,7 @@ struct Numbers<T> {
     numbers: FxHashMap<T, u32>,
 }
 
-impl<T: Clone + Eq + std::hash::Hash> Numbers<T> {
+impl<T: Clone + Eq + Hash> Numbers<T> {
     fn new() -> Numbers<T> {
         Numbers {
             list: Vec::new(),
@@ -97,14 +135,15 @@ pub(crate) struct Serial<D> {
     /// Statements after others: numbered from 1.
     steps: Numbers<(LogId, Step)>,
     /// Transactions after others: numbered from 1.
-    transactions: Numbers<(LogId, LogId)>,
+    transactions: Numbers<(LogId, Transaction)>,
     lines: Vec<Open>,
     processes: Vec<LogId>,
     journal: Vec<Old>,
     hash: u128,
     /// What became of outcomes that were judged before.
     judged: FxHashMap<(Vec<LogId>, u128), Option<String>>,
-    unsupported: Option<String>,
+    /// The line that the present step has answered, and how.
+    answered: Option<(usize, Answer)>,
 }
 
 const LINE: u64 = 0x7365_7231;
@@ -112,10 +151,13 @@ const PROCESS: u64 = 0x7365_7232;
 
 impl Open {
     fn hash(self, at: usize) -> u128 {
-        match self.log {
-            0 => 0,
-            log => mix(LINE, at as u64, log.into()),
+        let known = |open: Open| (open.log, open.chance, open.ends, open.keeps_locks);
+        if known(self) == known(Open::default()) {
+            return 0;
         }
+        let mut digest = Digest::new(LINE);
+        (at, known(self)).hash(&mut digest);
+        digest.finish128()
     }
 }
 
@@ -139,7 +181,7 @@ impl<D: Database> Serial<D> {
             journal: Vec::new(),
             hash: 0,
             judged: FxHashMap::default(),
-            unsupported: None,
+            answered: None,
         }
     }
 }
@@ -216,6 +258,20 @@ impl<D> Serial<D> {
         );
     }
 
+    /// The log of a session goes into that of its process.
+    fn commit(&mut self, line: Line, open: &mut Open, closes: bool) {
+        let process = usize::from(line.process);
+        let transaction = Transaction {
+            local: line.local,
+            steps: std::mem::take(&mut open.log),
+            is_inexact: std::mem::take(&mut open.ends).is_inexact,
+            closes,
+        };
+        let before = self.processes[process];
+        let after = self.transactions.number((before, transaction)) + 1;
+        self.set_process(process, after);
+    }
+
     /// The things of a list in the order in which they came, given the number of the last one.
     fn in_order<T: Copy>(list: &[(LogId, T)], mut last: LogId) -> Vec<T> {
         let mut found = Vec::new();
@@ -229,26 +285,11 @@ impl<D> Serial<D> {
     }
 }
 
-/// How an answered statement left the transaction of its session.
-enum After {
-    /// It goes on with this statement in it, or begins.
-    Goes,
-    /// As if the statement had not been sent.
-    Same,
-    /// Committed, with this statement in it.
-    Committed,
-    /// Nothing is left of it.
-    Gone,
-    /// What was open is committed, and another one begins with this statement.
-    Next,
-    /// A script of several transactions, or `COMMIT AND CHAIN`.
-    Several,
-}
-
-fn after(dialect: Dialect, answer: &Answer, was_open: bool, is_open: bool) -> After {
-    let rejected = |class: ErrorClass| {
+/// Whether a request was refused for the sake of somebody else: alone, it would not be.
+fn is_refused(answer: &Answer) -> bool {
+    answer.error().is_some_and(|error| {
         matches!(
-            class,
+            error.class,
             ErrorClass::Serialization
                 | ErrorClass::Deadlock
                 | ErrorClass::Contention
@@ -256,131 +297,125 @@ fn after(dialect: Dialect, answer: &Answer, was_open: bool, is_open: bool) -> Af
                 | ErrorClass::TransactionAborted
                 | ErrorClass::ConnectionLost
         )
-    };
-    if let Answer::Batch(Ok(batch)) = answer
-        && has_several(&batch.replies, was_open)
-    {
-        return After::Several;
-    }
-    // Only PostgreSQL makes one transaction of a script: elsewhere, what came before an error stays.
-    let has_committed = dialect != Dialect::Postgres
-        && !was_open
-        && !is_open
-        && matches!(answer, Answer::Batch(Ok(batch)) if batch.replies.first().is_some_and(|reply| !begins(reply)));
-    match answer.error() {
-        Some(error) if has_committed && rejected(error.class) => return After::Several,
-        Some(_) if has_committed => return After::Committed,
-        Some(_) if !is_open => return After::Gone,
-        Some(error) if rejected(error.class) => return After::Same,
-        Some(_) => return After::Goes,
-        None => {}
-    }
-    let tag = match answer {
-        Answer::Exec(Ok(reply)) => Some(reply),
-        Answer::Batch(Ok(batch)) => batch.replies.last(),
-        _ => None,
-    };
-    match tag.map_or("", |reply| &*reply.tag) {
-        "ROLLBACK" if !is_open => After::Gone,
-        "COMMIT" if is_open => After::Several,
-        // PostgreSQL warns, and goes on with the transaction that it has.
-        "BEGIN" | "START TRANSACTION" if was_open && is_open && dialect != Dialect::Postgres => {
-            After::Next
-        }
-        _ if is_open => After::Goes,
-        _ => After::Committed,
-    }
+    })
 }
 
-fn begins(reply: &Reply) -> bool {
-    matches!(&*reply.tag, "BEGIN" | "START TRANSACTION")
+fn not_modelled(what: &str) -> Flaw {
+    Flaw::not_modelled(format!("the guarantee `{NAME}` with {what}"))
 }
 
-/// Whether a script ends a transaction before its last statement, or begins one after its first.
-fn has_several(replies: &[Reply], was_open: bool) -> bool {
-    let ends = |reply: &Reply| matches!(&*reply.tag, "COMMIT" | "ROLLBACK");
-    let last = replies.len().saturating_sub(1);
-    replies[..last].iter().any(ends)
-        || replies.iter().skip(1).any(begins)
-        || (was_open && replies.first().is_some_and(begins))
-}
+const INEXACT: &str = "a script or a chain of transactions that others come between";
 
 impl<D: Database> World<D> {
     /// Keeps the logs of committed transactions from now on. The processes have not begun yet.
     pub(crate) fn keep_logs(&mut self) {
         let start = self.db.clone();
         self.serial = Some(Box::new(Serial::new(start, self.actors.len())));
+        self.detail = self.detail.max(Detail::Transactions);
     }
 
     /// The server has gone on with the request of a session.
     pub(super) fn note_progress(&mut self, line: usize, progress: &Progress) {
-        let Some(serial) = &mut self.serial else {
-            return;
-        };
-        let Progress::Done(answer) = progress else {
-            return;
-        };
-        let server = SessionId(self.base + line as u8);
-        let is_open = !self.db.is_gone(server) && self.db.has_transaction(server);
-        let open = serial.line(line);
-        let Some(request) = open.flight.checked_sub(1) else {
-            return;
-        };
-        let step = Step {
-            local: self.lines[line].local,
-            request,
-            answer: serial.answers.number(answer.clone()),
-            start_micros: open.start_micros,
-            end_micros: self.db.now_micros(),
-        };
-        let process = usize::from(self.lines[line].process);
-        let idle = Open::default();
-        let after = after(self.db.dialect(), answer, open.log != 0, is_open);
-        let commit = |serial: &mut Serial<D>, log: LogId| {
-            let before = serial.processes[process];
-            let after = serial.transactions.number((before, log)) + 1;
-            serial.set_process(process, after);
-        };
-        match after {
-            After::Same => serial.set_line(line, Open { flight: 0, ..open }),
-            After::Gone => serial.set_line(line, idle),
-            After::Goes => {
-                let log = serial.steps.number((open.log, step)) + 1;
-                serial.set_line(line, Open { log, ..idle });
-            }
-            After::Committed => {
-                let log = serial.steps.number((open.log, step)) + 1;
-                commit(serial, log);
-                serial.set_line(line, idle);
-            }
-            After::Next => {
-                commit(serial, open.log);
-                let log = serial.steps.number((0, step)) + 1;
-                serial.set_line(line, Open { log, ..idle });
-            }
-            After::Several => {
-                serial.set_line(line, idle);
-                let what = "the guarantee `serializable` with a script of several transactions, or a chain of them";
-                serial.unsupported.get_or_insert(what.to_owned());
-            }
+        if let (Some(serial), Progress::Done(answer)) = (&mut self.serial, progress) {
+            serial.answered = Some((line, answer.clone()));
         }
     }
 
-    /// Transactions that ended without a statement of their own: somebody ended their session.
-    pub(super) fn forget_rolled_back(&mut self) {
-        let Some(serial) = &mut self.serial else {
-            return;
+    /// After a step: takes over what it has answered, and which transactions and sessions it has ended.
+    pub(super) fn extend_logs(&mut self) -> Result<(), Flaw> {
+        let Some(mut serial) = self.serial.take() else {
+            return Ok(());
         };
-        for line in 0..serial.lines.len() {
-            let open = serial.lines[line];
-            let server = SessionId(self.base + line as u8);
-            if open.log != 0
-                && !self.db.is_busy(server)
-                && (self.db.is_gone(server) || !self.db.has_transaction(server))
-            {
-                serial.set_line(line, Open::default());
+        let mut answered = serial.answered.take();
+        let extended = (0..serial.lines.len()).try_for_each(|at| {
+            let mut open = serial.line(at);
+            self.log_traces(&mut serial, at, &mut open)?;
+            if let Some((_, answer)) = answered.take_if(|(line, _)| *line == at) {
+                self.log_answer(&mut serial, at, &mut open, answer);
+            }
+            if self.db.is_gone(self.server_id(at)) {
+                self.log_end(&mut serial, at, std::mem::take(&mut open))?;
+            }
+            serial.set_line(at, open);
+            Ok(())
+        });
+        self.serial = Some(serial);
+        extended
+    }
+
+    fn log_traces(&self, serial: &mut Serial<D>, at: usize, open: &mut Open) -> Result<(), Flaw> {
+        let server = self.server_id(at);
+        let request = open
+            .flight
+            .checked_sub(1)
+            .map(|number| &serial.requests.list[number as usize]);
+        let mut is_ahead = match request {
+            Some(Request::Batch(text)) => !text.trim().trim_end_matches(';').contains(';'),
+            _ => true,
+        };
+        for (_, trace) in self.traces.iter().filter(|(of, _)| *of == server) {
+            match trace {
+                Trace::Committed(_) => open.ends.add(true),
+                Trace::RolledBack => open.ends.add(false),
+                Trace::Implicit if std::mem::take(&mut is_ahead) && open.log != 0 => {
+                    serial.commit(self.lines[at], open, false);
+                }
+                Trace::Prepared(_) => return Err(not_modelled("PREPARE TRANSACTION")),
+                Trace::Began(micros) => open.start_micros = *micros,
+                Trace::Routed(backend) => open.chance.backend = Some(*backend),
+                Trace::Draws(drawn) => open.chance.drawn = open.chance.drawn.or(Some(*drawn)),
+                _ => {}
             }
         }
+        Ok(())
+    }
+
+    fn log_answer(&self, serial: &mut Serial<D>, at: usize, open: &mut Open, answer: Answer) {
+        let Some(request) = std::mem::take(&mut open.flight).checked_sub(1) else {
+            return;
+        };
+        let server = self.server_id(at);
+        let is_there = !self.db.is_gone(server);
+        let chance = std::mem::take(&mut open.chance);
+        let is_undone = open.ends.rolled_back || answer.error().is_some();
+        let is_in_part = matches!(&answer, Answer::Batch(Ok(batch)) if !batch.replies.is_empty());
+        open.ends.is_inexact |= is_refused(&answer) && is_in_part;
+        if !is_refused(&answer) || is_in_part {
+            let step = Step {
+                request,
+                answer: serial.answers.number(answer),
+                start_micros: open.start_micros,
+                end_micros: self.db.now_micros(),
+                chance,
+            };
+            open.log = serial.steps.number((open.log, step)) + 1;
+        }
+        if is_there && self.db.has_transaction(server) {
+            return;
+        }
+        if open.ends.committed || !is_undone {
+            serial.commit(self.lines[at], open, false);
+        }
+        *open = Open {
+            keeps_locks: match is_there {
+                true => !self.db.leftovers(server).is_empty(),
+                false => open.keeps_locks,
+            },
+            ..Open::default()
+        };
+    }
+
+    /// A session is gone: with it goes what it has not committed, and its locks.
+    fn log_end(&self, serial: &mut Serial<D>, at: usize, mut open: Open) -> Result<(), Flaw> {
+        if open.ends.committed && open.flight != 0 {
+            return Err(not_modelled(INEXACT));
+        }
+        if open.ends.committed {
+            serial.commit(self.lines[at], &mut open, true);
+        } else if open.keeps_locks {
+            serial.commit(self.lines[at], &mut Open::default(), true);
+        }
+        Ok(())
     }
 
     /// Whether the run that led here is equal to a serial one; nothing is left to do.
@@ -400,16 +435,14 @@ impl<D: Database> World<D> {
     }
 
     fn judge_with(&mut self, serial: &mut Serial<D>) -> Result<Option<String>, Flaw> {
-        if let Some(what) = serial.unsupported.take() {
-            return Err(Flaw::Unsupported(Unsupported {
-                what,
-                sql: None,
-                position: None,
-            }));
+        if serial.lines.iter().any(|open| open.ends.committed) {
+            return Err(not_modelled(
+                "a script or a chain of transactions that does not end",
+            ));
         }
         let rows = contents(&mut self.db)?;
-        let mut digest = crate::world::Digest::new(LINE);
-        std::hash::Hash::hash(&rows, &mut digest);
+        let mut digest = Digest::new(LINE);
+        rows.hash(&mut digest);
         let key = (serial.processes.clone(), digest.finish128());
         if let Some(known) = serial.judged.get(&key) {
             return Ok(known.clone());
@@ -418,14 +451,14 @@ impl<D: Database> World<D> {
             let transactions = Serial::<D>::in_order(&serial.transactions.list, *log);
             transactions
                 .into_iter()
-                .map(|log| Serial::<D>::in_order(&serial.steps.list, log))
+                .map(|t| (t, Serial::<D>::in_order(&serial.steps.list, t.steps)))
                 .collect()
         });
-        let logs: Vec<Vec<Vec<Step>>> = logs.collect();
-        let count: usize = logs.iter().map(Vec::len).sum();
+        let logs: Vec<Vec<Logged>> = logs.collect();
+        let count = logs.iter().flatten().filter(|(t, _)| t.steps != 0).count();
         let mark = serial.start.mark();
         let mut orders = Orders {
-            sessions: self.sessions_of(serial, &logs)?,
+            sessions: self.sessions_of(serial)?,
             logs: &logs,
             requests: &serial.requests.list,
             answers: &serial.answers.list,
@@ -444,32 +477,23 @@ impl<D: Database> World<D> {
         let found = orders.fits(commits)? || orders.search(&mut vec![0; logs.len()])?;
         let (answered, last) = (orders.answered.take(), orders.last.take());
         serial.start.undo_to(mark);
+        if !found && logs.iter().flatten().any(|(t, _)| t.is_inexact) {
+            return Err(not_modelled(INEXACT));
+        }
         let detail = (!found).then(|| self.explain(count, answered, last));
         serial.judged.insert(key, detail.clone());
         Ok(detail)
     }
 
-    /// Of each process, the session of the copy for each of its numbers.
-    fn sessions_of(
-        &self,
-        serial: &mut Serial<D>,
-        logs: &[Vec<Vec<Step>>],
-    ) -> Result<Vec<Vec<SessionId>>, Flaw> {
-        let mut next = self.base;
-        let mut sessions: Vec<Vec<SessionId>> = Vec::new();
-        for actor in &self.actors {
-            let numbers = next..next + actor.sessions as u8;
-            sessions.push(numbers.map(SessionId).collect());
-            next += actor.sessions as u8;
-        }
-        for (process, log) in logs.iter().enumerate() {
-            let locals = log.iter().flatten().map(|step| usize::from(step.local));
-            let most = locals.max().map_or(0, |local| local + 1);
-            while sessions[process].len() < most {
-                let local = sessions[process].len() as u16;
-                let session = open_session(&mut serial.start, &self.actors[process], local)?;
-                sessions[process].push(session);
+    /// Of each process, its sessions. Those that were opened on the way are opened in the copy, in the same order.
+    fn sessions_of(&self, serial: &mut Serial<D>) -> Result<Vec<Vec<SessionId>>, Flaw> {
+        let mut sessions = vec![Vec::new(); self.actors.len()];
+        for (at, line) in self.lines.iter().enumerate() {
+            let actor = &self.actors[usize::from(line.process)];
+            if usize::from(line.local) >= actor.sessions {
+                open_session(&mut serial.start, actor, line.local)?;
             }
+            sessions[usize::from(line.process)].push(self.server_id(at));
         }
         Ok(sessions)
     }
@@ -499,32 +523,5 @@ impl<D: Database> World<D> {
             (None, None) => write!(text, "gives the same answers"),
         };
         text
-    }
-
-    /// What a process that is done keeps from others, for good: of a session that it closed or lost
-    /// nothing is left as soon as the server notices.
-    pub(super) fn check_leaks(&self, process: usize) -> Result<(), Flaw> {
-        if !self.no_leak || self.processes[process].phase != Phase::Done {
-            return Ok(());
-        }
-        for (at, line) in self.lines.iter().enumerate() {
-            let server = self.server_id(at);
-            let is_its_own = usize::from(line.process) == process && line.client == Client::Open;
-            if !is_its_own || self.db.is_gone(server) {
-                continue;
-            }
-            let kept = self.db.leftovers(server);
-            if !kept.is_empty() {
-                return Err(Flaw::Violation {
-                    property: rowlock_model::Guarantee::NoLeak.name().to_owned(),
-                    detail: format!(
-                        "{} is done and still has {}",
-                        self.session_name(at),
-                        kept.join(", ")
-                    ),
-                });
-            }
-        }
-        Ok(())
     }
 }

@@ -1,8 +1,8 @@
 //! Loops in which a process does not get on while others do.
 //!
 //! A process starves in a loop if it is not done in any of its states, others commit in it, it commits
-//! nothing itself, and it is refused or never acts. The loop must be fair: who could act in all of its
-//! states acts in one of them. Faults and moves of the clock are no part of a loop.
+//! nothing itself, and it is refused, finds every row locked or never acts. The loop must be fair: who could
+//! act in all of its states acts in one of them. Faults and moves of the clock are no part of a loop.
 //!
 //! A process that works for ever gets on in some loops and starves in others. So each process is asked
 //! about by itself, in the graph without the edges in which it gets on: every strongly connected part
@@ -16,13 +16,34 @@ use rustc_hash::FxHashMap;
 use super::choices::is_work;
 use super::liveness::{Edge, State};
 
+/// How a process is kept from getting on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum How {
+    /// It is refused again and again.
+    Refused,
+    /// It never acts.
+    Waits,
+    /// `SKIP LOCKED` gives it nothing; it may commit that.
+    Skipped,
+}
+
+impl How {
+    /// Whether this befalls the process that acts.
+    fn befalls(self, edge: &Edge) -> bool {
+        match self {
+            How::Refused => edge.refused,
+            How::Waits => false,
+            How::Skipped => edge.skipped,
+        }
+    }
+}
+
 /// States between which a process can be kept from committing for ever.
 #[derive(Clone, Debug)]
 pub(super) struct Starvation {
     /// Who starves.
     pub(super) who: usize,
-    /// It is refused again and again; otherwise it never acts.
-    pub(super) is_refused: bool,
+    pub(super) how: How,
     /// Who commits meanwhile.
     pub(super) others: Vec<usize>,
     /// In ascending order.
@@ -38,17 +59,20 @@ type Place = (u32, u128);
 pub(super) fn find(states: &[State], processes: usize) -> Vec<Starvation> {
     let mut found = Vec::new();
     for who in 0..processes {
-        for is_refused in [true, false] {
-            let stays = |edge: &Edge| stays(edge, who, is_refused);
+        for how in [How::Refused, How::Waits, How::Skipped] {
+            let stays = |edge: &Edge| stays(edge, who, how);
             let parts = loops(states, &stays);
             found.extend(parts.into_iter().filter_map(|part| {
-                let seen = Seen::of(states, &part, processes, &stays);
+                let seen = Seen::of(states, &part, processes, how, &stays);
                 let is_running = seen.running & (1 << (who % 128)) != 0;
-                let starves = seen.is_fair() && is_running && seen.refused[who] == is_refused;
-                let others: Vec<usize> = (0..processes).filter(|at| seen.commits[*at]).collect();
+                let starves =
+                    seen.is_fair() && is_running && (seen.refused[who] || how == How::Waits);
+                let others: Vec<usize> = (0..processes)
+                    .filter(|at| *at != who && seen.commits[*at])
+                    .collect();
                 (starves && !others.is_empty()).then_some(Starvation {
                     who,
-                    is_refused,
+                    how,
                     others,
                     states: part,
                     processes,
@@ -59,11 +83,12 @@ pub(super) fn find(states: &[State], processes: usize) -> Vec<Starvation> {
     found
 }
 
-/// Whether an edge may be part of a loop in which `who` starves: refused, or without a step.
-fn stays(edge: &Edge, who: usize, is_refused: bool) -> bool {
-    let gets_on = match is_refused {
-        true => edge.commits,
-        false => true,
+/// Whether an edge may be part of a loop in which `who` starves in this way.
+fn stays(edge: &Edge, who: usize, how: How) -> bool {
+    let gets_on = match how {
+        How::Refused => edge.commits,
+        How::Waits => true,
+        How::Skipped => edge.gets,
     };
     is_work(edge.choice) && !(edge.process == Some(who) && gets_on)
 }
@@ -80,7 +105,13 @@ struct Seen {
 }
 
 impl Seen {
-    fn of(states: &[State], part: &[u32], processes: usize, stays: &dyn Fn(&Edge) -> bool) -> Seen {
+    fn of(
+        states: &[State],
+        part: &[u32],
+        processes: usize,
+        how: How,
+        stays: &dyn Fn(&Edge) -> bool,
+    ) -> Seen {
         let none = || vec![false; processes];
         let mut seen = Seen {
             acts: none(),
@@ -100,7 +131,7 @@ impl Seen {
                 if let Some(process) = edge.process {
                     seen.acts[process] = true;
                     seen.commits[process] |= edge.commits;
-                    seen.refused[process] |= edge.refused;
+                    seen.refused[process] |= how.befalls(edge);
                 }
             }
         }
@@ -127,7 +158,7 @@ impl Starvation {
         // commits, that the one that starves is refused.
         let (commits, refused) = (1u128 << 126, 1u128 << 127);
         let bit = |process: usize| 1u128 << (process % 126);
-        let wanted = if self.is_refused { refused } else { 0 };
+        let wanted = if self.how == How::Waits { 0 } else { refused };
         let all = (0..self.processes).fold(commits | wanted, |all, at| all | bit(at));
         let idle = |state: u32| {
             let idle = (0..self.processes).filter(|at| is_idle(&states[state as usize], *at));
@@ -138,16 +169,20 @@ impl Starvation {
         let mut queue = VecDeque::from([start]);
         while let Some(place) = queue.pop_front() {
             for edge in &states[place.0 as usize].edges {
-                let inside = stays(edge, self.who, self.is_refused)
-                    && self.states.binary_search(&edge.to).is_ok();
+                let inside =
+                    stays(edge, self.who, self.how) && self.states.binary_search(&edge.to).is_ok();
                 if !inside {
                     continue;
                 }
                 let mut shown = place.1 | idle(edge.to);
                 if let Some(process) = edge.process {
                     shown |= bit(process);
-                    shown |= if edge.commits { commits } else { 0 };
-                    shown |= match edge.refused && process == self.who {
+                    shown |= if edge.commits && process != self.who {
+                        commits
+                    } else {
+                        0
+                    };
+                    shown |= match self.how.befalls(edge) && process == self.who {
                         true => refused,
                         false => 0,
                     };

@@ -19,6 +19,7 @@ use super::program::ProcessSpec;
 use super::serial::Serial;
 use super::trie::{NodeId, Trie, Viewer};
 use crate::database::{Answer, Database, Mark, Memory, Progress, Request};
+use crate::trace::{Detail, Trace};
 
 /// How far a process is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,6 +128,15 @@ pub(crate) enum Flaw {
 }
 
 impl Flaw {
+    /// Something is not modelled that is no statement.
+    pub(super) fn not_modelled(what: String) -> Flaw {
+        Flaw::Unsupported(Unsupported {
+            what,
+            sql: None,
+            position: None,
+        })
+    }
+
     /// The query of a property failed.
     pub(crate) fn of_query(property: &str, error: DbError) -> Flaw {
         Flaw::of_sql(format!("the query of property `{property}`"), error)
@@ -248,6 +258,9 @@ pub(crate) struct World<D> {
     pub(crate) history: Option<Box<History>>,
     /// Whether a process that is done must not leave anything behind.
     pub(crate) no_leak: bool,
+    /// How much the server is asked to tell of each step, and what it has told of the last one.
+    pub(super) detail: Detail,
+    pub(super) traces: Vec<(SessionId, Trace)>,
 }
 
 /// Whether processes got in each other's way at all: one waited, was refused, or read or wrote what
@@ -372,6 +385,8 @@ impl<D: Database> World<D> {
             serial: None,
             history: None,
             no_leak: false,
+            detail: Detail::Nothing,
+            traces: Vec::new(),
         };
         world.hash_anew();
         Ok(world)

@@ -6,15 +6,10 @@ use std::sync::Arc;
 use rowlock_model::{Row, Value};
 
 use super::Executor;
-use crate::catalog::Table;
 use crate::eval::{Frame, Tuple, eval, test};
 use crate::expr::Expr;
 use crate::query::{Cte, From, Join, RangeKind, SortKey, Source, Wanted};
 use crate::storage::{Choice, Purpose, Scan, SourcePlan, Stop, Storage, StoredRow};
-use rowlock_engine::trace::Condition;
-
-/// Arguments that a traced condition keeps; one with more is not evaluated.
-const PARAMS_MAX: usize = 64;
 
 /// The current row of every entry.
 #[derive(Clone, Debug)]
@@ -239,29 +234,46 @@ impl<'e, S: Storage> Executor<'e, S> {
             lock: entry.lock,
             around: self.around,
         })?;
-        let traced = self.storage.is_traced();
-        if traced {
-            let condition = self.condition(table, number, conditions, loops, current);
-            self.storage.trace_scan(&cursor, table, condition);
+        let scanning = (at, number, conditions);
+        if !self.storage.is_traced() {
+            return self.fetch(loops, scanning, &mut cursor, current, None, sink);
         }
-        while let Some(candidate) = self.storage.next(&mut cursor)? {
+        let asked = self.asked(loops.ask, number, table, conditions, &loops.frame(current));
+        let mut read = Vec::new();
+        let result = self.fetch(loops, scanning, &mut cursor, current, Some(&mut read), sink);
+        let condition = asked.condition(&self.subplans, &mut read);
+        self.storage.trace_search(&cursor, table, condition, &read);
+        result
+    }
+
+    /// Goes on with each row of an open scan that passes: of the step `at`, for the entry `number`.
+    fn fetch(
+        &mut self,
+        loops: &Loops<'_>,
+        (at, number, conditions): (usize, usize, &[&Expr]),
+        cursor: &mut S::Cursor,
+        current: &mut Current<S::RowId>,
+        mut read: Option<&mut Vec<StoredRow<S::RowId>>>,
+        sink: &mut Sink<'_, 'e, S>,
+    ) -> Result<bool, Stop> {
+        while let Some(candidate) = self.storage.next(cursor)? {
             place(current, number, candidate.row);
             if !self.pass(conditions, loops, current)? {
-                self.storage.reject(&mut cursor)?;
+                self.storage.reject(cursor)?;
                 continue;
             }
             if candidate.tentative {
-                let Some(row) = self.storage.confirm(&mut cursor)? else {
+                let Some(row) = self.storage.confirm(cursor)? else {
                     continue;
                 };
                 place(current, number, row);
                 if !self.pass(conditions, loops, current)? {
-                    self.storage.reject(&mut cursor)?;
+                    self.storage.reject(cursor)?;
                     continue;
                 }
             }
-            if traced && let Some(row) = &current.tuples[number] {
-                self.storage.trace_read(table, &row.values);
+            if let Some(read) = &mut read {
+                read.extend(current.stored[number].clone());
             }
             if !self.step(loops, at + 1, current, sink)? {
                 return Ok(false);
@@ -270,42 +282,6 @@ impl<'e, S: Storage> Executor<'e, S> {
         current.tuples[number] = None;
         current.stored[number] = None;
         Ok(true)
-    }
-
-    /// The conditions on the rows of an entry, with everything else in them bound.
-    fn condition(
-        &self,
-        table: &Arc<Table>,
-        number: usize,
-        conditions: &[&Expr],
-        loops: &Loops<'_>,
-        current: &Current<S::RowId>,
-    ) -> Rc<Condition> {
-        let exprs: Vec<Expr> = conditions.iter().copied().cloned().collect();
-        // SQLite has a NULL for every argument that was not given.
-        let params = (0..PARAMS_MAX).map_while(|at| self.storage.param(at).ok());
-        let params: Vec<Value> = params.collect();
-        let tuples = current.tuples.clone();
-        // What is bound outside is not kept.
-        let inside = loops.outer.is_some();
-        let alias = table.rowid_alias;
-        let dialect = self.dialect;
-        let shown = format!("{:?}", (&exprs, &params, &tuples, inside));
-        Condition::new(&shown, move |row| {
-            let mut tuples = tuples.clone();
-            tuples[number] = Some(Tuple {
-                values: Arc::clone(row),
-                rowid: alias.and_then(|at| row[at].as_int()).unwrap_or(0),
-            });
-            let mut still = super::still::Still::new(&params, dialect);
-            let frame = Frame::of_rows(&tuples, None);
-            for expr in exprs.iter().filter(|_| !inside) {
-                if !test(expr, &frame, &mut still).ok()? {
-                    return Some(false);
-                }
-            }
-            (!inside).then_some(true)
-        })
     }
 
     /// The rows of an entry that is no stored table.

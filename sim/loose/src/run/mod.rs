@@ -4,13 +4,13 @@
 //! operations are computed on what the loops give (`select`); writes change row by row
 //! (`write`).
 
+mod condition;
 mod filesort;
 mod group;
 mod insert;
 mod join;
 mod select;
 mod semijoin;
-mod still;
 mod window;
 mod write;
 

@@ -118,6 +118,7 @@ impl Exec<'_> {
                     self.merge_update(merge, set, version, bound, around)?
                 }
             };
+            self.trace_target(&merge.source, version, &outcome);
             match outcome {
                 Replaced::Done(_) => {
                     *affected += 1;

@@ -21,9 +21,11 @@
 //! | `view.rs` | what is in `pg_locks`, `pg_stat_activity` |
 //! | `routine/` | functions that users define |
 //! | `way.rs` | which way to the rows of one table is taken, and how an index is walked |
+//! | `traces.rs`, `condition.rs` | what has a statement searched for, and read |
 //! | `ddl.rs`, `ddl_*.rs` | changes of the schema |
 
 mod bound;
+mod condition;
 mod conflict;
 mod constraint;
 mod cte;
@@ -120,8 +122,8 @@ pub(super) struct Exec<'e> {
     rechecks: Vec<(Arc<str>, IndexKeyValues)>,
     /// SERIALIZABLE: what the running scan reads is noted elsewhere.
     unnoted: bool,
-    /// Entries of the running block whose rows are read only once they are locked, a bit each.
-    unread: u64,
+    /// The query blocks that run, if somebody wants to know what they read.
+    blocks: Vec<traces::Block>,
     /// For which tables the running statement has fired its triggers `BEFORE` the statement: actions of
     /// foreign keys are part of it, and fire them once.
     statement_fired: Vec<(RelId, trigger::Action)>,
@@ -177,7 +179,7 @@ impl<'e> Exec<'e> {
             events: Vec::new(),
             rechecks: Vec::new(),
             unnoted: false,
-            unread: 0,
+            blocks: Vec::new(),
             statement_fired: Vec::new(),
             is_last: false,
             changed: Vec::new(),

@@ -169,21 +169,16 @@ impl Exec<'_> {
             || !select.windows.is_empty()
             || select.distinct != Distinct::No
         {
-            let unread = std::mem::take(&mut self.unread);
-            let rows = self.grouped_rows(select, around);
-            self.unread = unread;
-            let rows = rows?;
+            let rows = self.grouped_rows(select, around)?;
             let rows = self.distinct_rows(rows, select, query, around)?;
             return self.sorted(rows, query, window, sink);
         }
-        let locked = query
-            .locks
-            .iter()
-            .fold(0, |all, lock| all | 1 << lock.entry);
-        let unread = std::mem::replace(&mut self.unread, locked);
-        let result = self.ungrouped(query, select, around, window, sink);
-        self.unread = unread;
-        result
+        if !self.store.is_traced() {
+            return self.ungrouped(query, select, around, window, sink);
+        }
+        self.traced(&select.source, Some((query, select)), around, &mut |exec| {
+            exec.ungrouped(query, select, around, window, sink)
+        })
     }
 
     /// A query block without groups: its rows, sorted and locked.
@@ -211,7 +206,7 @@ impl Exec<'_> {
             });
         }
         let late = late_targets(select, &query.sort);
-        let keep = !query.locks.is_empty() || late.contains(&true);
+        let keep = !query.locks.is_empty() || late.contains(&true) || self.store.is_traced();
         let order = self.order(&query.sort);
         let least = match (query.locks.is_empty(), window.left) {
             (true, Some(left)) => window.skip.saturating_add(left).min(LEAST_SORTED),
@@ -305,8 +300,9 @@ impl Exec<'_> {
             None if later => Vec::new(),
             None => self.project(&select.targets, bound, around)?,
         };
+        self.trace_reached(&select.source, bound);
         if !query.locks.is_empty() {
-            match self.lock_rows(&query.locks, &select.source, bound, around)? {
+            match self.lock_rows(&query.locks, &select.source, bound)? {
                 Locked::Keep if later => row = self.project(&select.targets, bound, around)?,
                 Locked::Keep => {}
                 Locked::Drop => return Ok(Flow::More),
@@ -316,10 +312,7 @@ impl Exec<'_> {
                 },
             }
         }
-        if !query.locks.is_empty() && self.store.is_traced() {
-            let is_locked = |entry| query.locks.iter().any(|lock| lock.entry == entry);
-            self.trace_reads(&select.source, bound, is_locked);
-        }
+        self.trace_reads(&select.source, bound);
         pass(self, window, trim(row, query.columns.len()), sink)
     }
 
@@ -329,9 +322,7 @@ impl Exec<'_> {
         locks: &[LockClause],
         source: &Source,
         bound: &mut [Bound],
-        around: Around<'_>,
     ) -> Result<Locked, Stop> {
-        let _ = around;
         let mut replaced = false;
         for lock in locks {
             // An outer join left this table out: nothing to lock.
@@ -343,7 +334,9 @@ impl Exec<'_> {
                 OnBusy::Skip => WaitPolicy::Skip,
                 OnBusy::Fail => WaitPolicy::Error,
             };
-            match self.lock_row(version, strength(lock.strength), policy)? {
+            let outcome = self.lock_row(version, strength(lock.strength), policy)?;
+            self.trace_lock(source, lock, version, &outcome);
+            match outcome {
                 LockOutcome::Locked => {}
                 LockOutcome::LockedNewer(newer) => {
                     replaced = true;

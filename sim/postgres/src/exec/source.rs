@@ -61,6 +61,25 @@ impl Exec<'_> {
         fixed: Option<&[Bound]>,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
+        if fixed.is_some() || !self.store.is_traced() {
+            return self.source_rows(source, around, fixed, sink);
+        }
+        self.traced(source, None, around, &mut |exec| {
+            exec.source_rows(source, around, None, &mut |exec, bound| {
+                exec.trace_reads(source, bound);
+                sink(exec, bound)
+            })
+        })
+    }
+
+    #[inline]
+    fn source_rows(
+        &mut self,
+        source: &Source,
+        around: Around<'_>,
+        fixed: Option<&[Bound]>,
+        sink: Sink<'_>,
+    ) -> Result<Flow, Stop> {
         if fixed.is_none()
             && source.rerun.is_some()
             && let Some(flow) = self.rerun_rows(source, around, sink)?
@@ -88,14 +107,6 @@ impl Exec<'_> {
             around,
             fixed,
             chosen,
-        };
-        let traced = fixed.is_none() && self.store.is_traced();
-        let mut sink = |exec: &mut Exec<'_>, bound: &mut [Bound]| {
-            if traced {
-                let unread = exec.unread;
-                exec.trace_reads(source, bound, |entry| unread & (1 << entry) == 0);
-            }
-            sink(exec, bound)
         };
         let bound: &mut [Bound] = match source.range.len() {
             1 => &mut [Bound::default()],
@@ -138,7 +149,7 @@ impl Exec<'_> {
             Some(from) => {
                 let stages = self.stages(source, from);
                 let mut kept: Kept = vec![None; source.range.len()];
-                self.stage(input, &stages, 0, &mut kept, bound, &mut sink)
+                self.stage(input, &stages, 0, &mut kept, bound, sink)
             }
         }
     }
@@ -325,9 +336,7 @@ impl Exec<'_> {
             bound[index] = fixed[index].clone();
             sink(self, bound)?
         } else if let RangeKind::Table(table) = &entry.kind {
-            if self.store.is_traced() {
-                self.trace_scan(input.source, index, have, bound, input.around);
-            }
+            self.trace_search(input.source, index, have, bound);
             if let Some(members) = &entry.members {
                 let mut flow = Flow::More;
                 for member in members.iter().filter(|m| m.stored) {
@@ -503,7 +512,7 @@ impl Exec<'_> {
 }
 
 /// The entries below a node, as a bit set.
-fn entries(node: &From) -> u64 {
+pub(super) fn entries(node: &From) -> u64 {
     match node {
         From::Entry(entry) => 1 << entry,
         From::Join { left, right, .. } => entries(left) | entries(right),

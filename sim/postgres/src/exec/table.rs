@@ -433,6 +433,7 @@ impl Exec<'_> {
                 Ok(Value::text(format!("({page},{item})")))
             }
             SystemColumn::Xmax => {
+                self.store.read_row_lock(version);
                 let xmax = &self.store.version(version).xmax;
                 let number = xmax.as_ref().map_or(0, |xmax| xmax.number());
                 Ok(Value::Int(i64::from(number)))

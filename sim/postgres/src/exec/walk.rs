@@ -13,6 +13,8 @@ pub(super) trait Visitor {
     fn expr(&mut self, _expr: &Expr) {}
     /// A query, before its parts.
     fn query(&mut self, _query: &Query) {}
+    /// The parts of a query are over.
+    fn after_query(&mut self) {}
     /// A write, after its `WITH` and before its other parts.
     fn write(&mut self, _write: &Write) {}
     /// An entry of a range table; `locked` if a `FOR` clause names it.
@@ -34,6 +36,7 @@ pub(super) fn query(visitor: &mut impl Visitor, q: &Query) {
         }
     }
     exprs(visitor, q.limit.iter().chain(&q.offset));
+    visitor.after_query();
 }
 
 fn select(visitor: &mut impl Visitor, s: &Select, locked: impl Fn(usize) -> bool) {

@@ -161,6 +161,7 @@ impl Exec<'_> {
         };
         let way = (&rerun.outer, chosen.pathway);
         let mut bound = vec![Bound::default(); source.range.len()];
+        self.trace_search(source, entry, 0, &bound);
         let flow = self.way_rows(table, way, around, &mut bound, entry, &mut |exec, bound| {
             for (at, conjunct) in source.filter.iter().enumerate() {
                 if at != rerun.conjunct && !exec.holds(conjunct, bound, around)? {

@@ -167,8 +167,7 @@ impl Exec<'_> {
         self.before_statement(&update.table, Action::Update, &columns)?;
         let target = &update.source.range[0];
         let mut affected = 0;
-        let unread = std::mem::replace(&mut self.unread, 1);
-        let found = self.source(&update.source, around, None, &mut |exec, bound| {
+        self.source(&update.source, around, None, &mut |exec, bound| {
             let mut bound = BoundRows::from(&*bound);
             loop {
                 let Some(version) = bound[0].version else {
@@ -178,6 +177,7 @@ impl Exec<'_> {
                 let row = exec.updated_row(update, &leaf, version, &mut bound, around)?;
                 let (table, set) = (&update.table, &update.set);
                 let outcome = exec.write_updated(table, set, &leaf, version, row, around)?;
+                exec.trace_target(&update.source, version, &outcome);
                 match outcome {
                     Replaced::Done(new) => {
                         affected += 1;
@@ -197,9 +197,7 @@ impl Exec<'_> {
                     }
                 }
             }
-        });
-        self.unread = unread;
-        found?;
+        })?;
         self.after_statement(&update.table, Action::Update, &columns);
         Ok(affected)
     }
@@ -463,8 +461,7 @@ impl Exec<'_> {
         self.before_statement(&delete.table, Action::Delete, &[])?;
         let target = &delete.source.range[0];
         let mut affected = 0;
-        let unread = std::mem::replace(&mut self.unread, 1);
-        let found = self.source(&delete.source, around, None, &mut |exec, bound| {
+        self.source(&delete.source, around, None, &mut |exec, bound| {
             let mut bound = BoundRows::from(&*bound);
             loop {
                 let Some(version) = bound[0].version else {
@@ -489,6 +486,7 @@ impl Exec<'_> {
                     }
                     other => other,
                 };
+                exec.trace_target(&delete.source, version, &outcome);
                 match outcome {
                     Replaced::Done(_) => {
                         affected += 1;
@@ -504,9 +502,7 @@ impl Exec<'_> {
                     }
                 }
             }
-        });
-        self.unread = unread;
-        found?;
+        })?;
         self.after_statement(&delete.table, Action::Delete, &[]);
         Ok(affected)
     }

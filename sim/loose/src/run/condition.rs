@@ -1,0 +1,250 @@
+//! What a scan has asked for, kept so that it can be asked later of rows that it has not seen.
+
+use std::cmp::Ordering;
+use std::rc::Rc;
+
+use rowlock_engine::trace::{Condition, Learned};
+use rowlock_model::{DbError, Dialect, Row, Value};
+use rustc_hash::FxHashMap;
+
+use super::Executor;
+use super::join::Ask;
+use super::select::compare_key;
+use crate::catalog::Table;
+use crate::eval::{Env, Frame, Tuple, eval, test};
+use crate::expr::{Expr, HostFunction};
+use crate::query::{SortBy, SortKey, SubPlan, SubPlanId};
+use crate::storage::{Host, Stop, Storage, StoredRow};
+use crate::walk;
+
+/// An expression in which all but the row of the scan is replaced by its value, as far as it has one.
+#[derive(Debug)]
+struct Part {
+    /// `None` if it needs a number of the row that is none of its columns.
+    expr: Option<Expr>,
+    /// What it reads of the row.
+    columns: Vec<usize>,
+}
+
+/// The conditions of a scan.
+#[derive(Debug)]
+pub(super) struct Asked {
+    dialect: Dialect,
+    entry: usize,
+    rowid_alias: Option<usize>,
+    tests: Vec<Part>,
+    /// How many rows are wanted, if they are not joined with others, and in which order.
+    limit: Option<u64>,
+    order: Vec<(SortKey, Part)>,
+    /// The keys of the last row that is wanted, if there were so many.
+    last: Option<Vec<Value>>,
+    /// The rows of sub-selects that are run once.
+    once: Vec<(SubPlanId, Rc<[Row]>)>,
+}
+
+impl<S: Storage> Executor<'_, S> {
+    /// What the scan of an entry is about to ask for.
+    pub(super) fn asked(
+        &mut self,
+        ask: &Ask<'_>,
+        entry: usize,
+        table: &Table,
+        tests: &[&Expr],
+        frame: &Frame<'_>,
+    ) -> Asked {
+        let dialect = self.dialect;
+        let limit = ask.limit.filter(|_| ask.source.range.len() == 1);
+        let mut part = |expr: &Expr| self.part(expr, entry, table, frame);
+        let tests = tests.iter().map(|test| part(test)).collect();
+        let keys = ask.order.iter().filter(|_| limit.is_some());
+        let order = keys.filter_map(|key| match &key.by {
+            SortBy::Expr(by) => Some((key.clone(), part(by))),
+            SortBy::Target(_) => None,
+        });
+        Asked {
+            dialect,
+            entry,
+            rowid_alias: table.rowid_alias,
+            tests,
+            limit,
+            order: order.collect(),
+            last: None,
+            once: Vec::new(),
+        }
+    }
+
+    fn part(&mut self, expr: &Expr, own: usize, table: &Table, frame: &Frame<'_>) -> Part {
+        let mut expr = expr.clone();
+        let mut columns = Vec::new();
+        let mut is_in_row = true;
+        walk::expr(&mut expr, 0, &mut |e, depth| {
+            let is_own = |level: &u32, entry: &u32| *level == depth && *entry as usize == own;
+            match &*e {
+                Expr::Column {
+                    level,
+                    entry,
+                    column,
+                } if is_own(level, entry) => columns.push(*column as usize),
+                Expr::Rowid { level, entry } if is_own(level, entry) => {
+                    columns.extend(table.rowid_alias);
+                    is_in_row &= table.rowid_alias.is_some();
+                }
+                _ if depth == 0 && is_steady(e) => {
+                    if let Ok(value) = eval(e, frame, self) {
+                        *e = Expr::Const(value);
+                    }
+                }
+                _ => {}
+            }
+            true
+        });
+        Part {
+            expr: is_in_row.then_some(expr),
+            columns,
+        }
+    }
+}
+
+/// Whether something that is not of the scan's own row has one value during the scan, and asking for it changes
+/// nothing.
+fn is_steady(expr: &Expr) -> bool {
+    use HostFunction as F;
+    match expr {
+        Expr::Param(_)
+        | Expr::Column { .. }
+        | Expr::Rowid { .. }
+        | Expr::Group { .. }
+        | Expr::UserVariable { assign: None, .. } => true,
+        Expr::Host { function, args } => match function {
+            F::Now
+            | F::UtcTimestamp
+            | F::CurrentDate
+            | F::CurrentTime
+            | F::UnixTimestamp
+            | F::JulianNow => args.iter().all(|arg| matches!(arg, Expr::Const(_))),
+            F::LastInsertId | F::ConnectionId => args.is_empty(),
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
+impl Asked {
+    /// The scan is over, or waits, and has given the rows in `read`. Those behind its limit are taken out.
+    pub(super) fn condition<R>(
+        mut self,
+        once: &FxHashMap<SubPlanId, Rc<[Row]>>,
+        read: &mut Vec<StoredRow<R>>,
+    ) -> Condition {
+        self.once = once
+            .iter()
+            .map(|(id, rows)| (*id, Rc::clone(rows)))
+            .collect();
+        self.once.sort_by_key(|(id, _)| id.0);
+        self.last = self.last_of(read);
+        read.retain(|row| self.against_last(&row.values).is_none_or(Ordering::is_le));
+        Condition::new(&format!("{self:?}"), move |row| self.learn(row))
+    }
+
+    fn last_of<R>(&self, read: &[StoredRow<R>]) -> Option<Vec<Value>> {
+        let place = usize::try_from(self.limit?).ok()?.checked_sub(1)?;
+        let keys = read.iter().map(|row| self.keys(&row.values));
+        let mut keys: Vec<Vec<Value>> = keys.collect::<Option<_>>()?;
+        keys.sort_by(|a, b| self.compare(a, b));
+        // `MIN` asks for the first row too, but goes on behind a NULL.
+        keys.into_iter()
+            .nth(place)
+            .filter(|last| last[..] != [Value::Null])
+    }
+
+    fn learn(&self, row: &Row) -> Learned {
+        // Among rows that sort the same, any is a right answer.
+        if self.against_last(row).is_some_and(Ordering::is_ge) {
+            return None;
+        }
+        let mut learned = Vec::new();
+        for part in &self.tests {
+            match self.of_row(part, row, |e, frame| test(e, frame, &mut &*self)) {
+                Some(true) => {}
+                Some(false) => return None,
+                None => learned.extend(part.columns.iter().map(|at| row[*at].clone())),
+            }
+        }
+        Some(learned)
+    }
+
+    fn against_last(&self, row: &Row) -> Option<Ordering> {
+        let last = self.last.as_ref()?;
+        Some(self.compare(&self.keys(row)?, last))
+    }
+
+    fn keys(&self, row: &Row) -> Option<Vec<Value>> {
+        let value = |part| self.of_row(part, row, |e, frame| eval(e, frame, &mut &*self));
+        self.order.iter().map(|(_, part)| value(part)).collect()
+    }
+
+    fn compare(&self, a: &[Value], b: &[Value]) -> Ordering {
+        let keys = self.order.iter().zip(a.iter().zip(b));
+        let orders = keys.map(|((key, _), (a, b))| compare_key(key, a, b));
+        orders.fold(Ordering::Equal, Ordering::then)
+    }
+
+    /// What an expression comes to for a row, if that decides it.
+    fn of_row<T>(
+        &self,
+        part: &Part,
+        row: &Row,
+        run: impl FnOnce(&Expr, &Frame<'_>) -> Result<T, Stop>,
+    ) -> Option<T> {
+        let mut tuples = vec![None; self.entry];
+        tuples.push(Some(Tuple {
+            values: Row::clone(row),
+            rowid: self
+                .rowid_alias
+                .and_then(|at| row[at].as_int())
+                .unwrap_or(0),
+        }));
+        run(part.expr.as_ref()?, &Frame::of_rows(&tuples, None)).ok()
+    }
+}
+
+fn unknown() -> Stop {
+    DbError::unsupported("more than the row here", None).into()
+}
+
+impl Host for &Asked {
+    fn param(&self, _: usize) -> Result<Value, Stop> {
+        Err(unknown())
+    }
+
+    fn call(&mut self, _: HostFunction, _: &[Value]) -> Result<Value, Stop> {
+        Err(unknown())
+    }
+
+    fn user_variable(&mut self, _: &str) -> Value {
+        Value::Null
+    }
+
+    fn set_user_variable(&mut self, _: &str, _: Value) {}
+
+    fn system_variable(&mut self, _: &str, _: bool) -> Result<Value, Stop> {
+        Err(unknown())
+    }
+
+    fn warn(&mut self, _: u16, _: String) {}
+
+    fn is_strict(&self) -> bool {
+        false
+    }
+}
+
+impl Env for &Asked {
+    fn dialect(&self) -> Dialect {
+        self.dialect
+    }
+
+    fn subquery(&mut self, plan: &SubPlan, _: &Frame<'_>) -> Result<Rc<[Row]>, Stop> {
+        let known = self.once.iter().find(|(id, _)| *id == plan.id);
+        known.map(|(_, rows)| Rc::clone(rows)).ok_or_else(unknown)
+    }
+}
