@@ -270,6 +270,8 @@ fn every_way_to_explore_minds_its_limits() {
             "{way}: {text}"
         );
     }
+    let (text, code) = run(&["check", scenario, "--random=1", "--max-depth=2"]);
+    assert_eq!(code, Some(3), "{text}");
     let (text, _) = run(&["check", scenario, "--random=3", "--max-states=10"]);
     assert!(
         text.contains("no estimate") && !text.contains("Chao1"),

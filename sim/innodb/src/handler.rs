@@ -286,6 +286,11 @@ impl Handler<'_> {
         } else {
             self.store.scan_next(self.session, plan, cursor)
         };
+        if self.store.world.trace.wants_rows()
+            && let Ok(Some(found)) = &found
+        {
+            scan.given.push(found.clone());
+        }
         match found {
             Ok(found) => Ok(Entry::Row(found.map(|found| {
                 let Found {

@@ -15,11 +15,11 @@ use rowlock_model::{DbError, Reply, Row, Value};
 use super::key::Key;
 use super::numbers::Numbers;
 use super::program::{Activation, Within};
-use super::scan::{Cursor, Plan};
+use super::scan::{Cursor, Found, Plan};
 use super::write::Progress;
 use rowlock_engine::world::Digest;
 use rowlock_loose::program::{Locals, ProgramKind};
-use rowlock_loose::storage::{Choice, Stop, StoredRow};
+use rowlock_loose::storage::{Choice, Stop};
 
 /// One answer that the executor was given.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,6 +53,8 @@ pub struct Scanning {
     pub found: Vec<Key>,
     /// How it stood when it was traced last; between two steps, as it stands now.
     pub traced: Option<Rc<Scanning>>,
+    /// If it is traced: the rows that it has given, hidden keys included.
+    pub given: Vec<Found>,
 }
 
 impl Scanning {
@@ -64,6 +66,7 @@ impl Scanning {
             parts: Vec::new(),
             found: Vec::new(),
             traced: None,
+            given: Vec::new(),
         }
     }
 
@@ -245,19 +248,6 @@ impl Run {
         let entry = self.entries.get(self.at)?;
         self.at += 1;
         Some(entry.clone())
-    }
-
-    /// A row that a scan gave, with its hidden key if it has one.
-    pub fn image_of<'r>(&'r self, row: &'r StoredRow<Key>) -> &'r Row {
-        let given = self.entries.iter().filter_map(|entry| match entry {
-            Entry::Row(Some((key, image, false))) if *key == row.id => Some(image),
-            _ => None,
-        });
-        let mut images = given
-            .clone()
-            .filter(|image| Row::ptr_eq(image, &row.values));
-        let mut wider = given.filter(|image| image.starts_with(&row.values));
-        images.next().or(wider.next_back()).unwrap_or(&row.values)
     }
 
     /// Whether the next call will be answered from the journal.

@@ -45,6 +45,12 @@ impl Scanning {
         (is_ahead && has(range)) || later.iter().any(has)
     }
 
+    /// The version that a row stands for which it has given.
+    fn image_of(&self, row: &StoredRow<Key>) -> &Row {
+        let given = self.given.iter().rfind(|found| found.key == row.id);
+        &given.expect("what is read was given").row
+    }
+
     /// All that [`has_ahead`](Self::has_ahead) follows from.
     fn position(&self) -> String {
         let Scanning { plan, cursor, .. } = self;
@@ -83,13 +89,13 @@ impl Handler<'_> {
             // It has read entries of the index, and no version of their rows.
             let (shape, index) = (Rc::clone(&plan.shape), plan.index);
             let key = move |row: &Row| shape.key(&shape.indexes[index], row);
-            let keys: Vec<Key> = read.iter().map(|row| key(self.run.image_of(row))).collect();
+            let keys: Vec<Key> = read.iter().map(|row| key(to.image_of(row))).collect();
             conditions.push(Condition::new(&format!("{keys:?}"), move |row| {
                 keys.contains(&key(row)).then(Vec::new)
             }));
         } else {
             for row in read {
-                let row = Row::clone(self.run.image_of(row));
+                let row = Row::clone(to.image_of(row));
                 self.store
                     .world
                     .trace

@@ -198,6 +198,9 @@ impl Image {
     /// Parts what a connection sees again. `file` is the schema of the file as it was; it stays the same
     /// value if nothing in it was changed.
     pub(super) fn part(mut self, file: &Rc<Schema>) -> (Image, Temporary) {
+        if Rc::ptr_eq(&self.schema, file) {
+            return (self, Temporary::default());
+        }
         let is_own = |table: &&Arc<Table>| table.temporary;
         let own: Vec<Arc<Table>> = self
             .schema
@@ -206,9 +209,6 @@ impl Image {
             .filter(is_own)
             .cloned()
             .collect();
-        if own.is_empty() && !self.schema.entries.iter().any(|entry| entry.temporary) {
-            return (self, Temporary::default());
-        }
         let schema = Rc::make_mut(&mut self.schema);
         let mut temporary = Temporary::default();
         for table in own {

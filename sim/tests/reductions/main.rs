@@ -7,7 +7,9 @@
 
 mod commute;
 mod confuse;
+mod guarantees;
 mod programs;
+mod rare;
 mod registers;
 mod runs;
 
@@ -72,6 +74,20 @@ const FIRST_THREE: Reductions = Reductions {
     row_order: false,
     ..Reductions::ALL
 };
+
+/// Calls a closure with a new server of a dialect. A macro, for each has a type of its own.
+macro_rules! on_server {
+    ($dialect:expr, $run:expr) => {{
+        use rowlock_sim::engine::innodb::flavour::Flavour;
+        match $dialect {
+            Dialect::Postgres => $run(super::Postgres::default()),
+            Dialect::MySql => $run(super::InnoDb::new(Flavour::MYSQL)),
+            Dialect::MariaDb => $run(super::InnoDb::new(Flavour::MARIADB_11_8)),
+            Dialect::Sqlite => $run(super::Sqlite::default()),
+        }
+    }};
+}
+use on_server;
 
 /// Something that can be explored again and again.
 trait Subject: std::fmt::Debug {
@@ -254,6 +270,7 @@ fn check<S: Strategy>(
     let config = Config {
         cases,
         failure_persistence: None,
+        max_global_rejects: cases,
         ..Config::default()
     };
     let mut runner = TestRunner::new_with_rng(config, rng);

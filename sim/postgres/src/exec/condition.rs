@@ -9,10 +9,9 @@ use rowlock_model::{DbError, Row, Value};
 use super::bound::{Around, Bound};
 use super::order::Order;
 use super::partition::ancestors_row;
-use super::source::entries;
 use super::{Exec, walk};
 use crate::plan::expr::{self, Expr, Host, HostFunction, Scope, SystemColumn};
-use crate::plan::query::{Conjunct, From, Join, Query, RangeKind, Select, Source, SubPlan};
+use crate::plan::query::{Conjunct, Query, RangeKind, Select, Source, SubPlan};
 
 /// The search of one entry, for one combination of rows of others.
 pub(super) struct Searching {
@@ -23,9 +22,11 @@ pub(super) struct Searching {
 }
 
 /// A query that has not taken all rows of its source.
-pub(super) struct Cut<'a> {
-    pub(super) query: &'a Query,
-    pub(super) select: &'a Select,
+#[derive(Clone, Debug)]
+pub(super) struct Cut {
+    /// What it sorts by, in the places that `order` names.
+    pub(super) keys: Vec<Expr>,
+    pub(super) order: Order,
     /// The last row that it has taken, if only those before it matter.
     pub(super) last: Option<Row>,
 }
@@ -43,26 +44,17 @@ struct Kept {
     entry: usize,
     /// What a row must pass.
     tests: Vec<Expr>,
-    /// What else it is looked at for: later joins, an order.
+    /// What else it is looked at for: later joins.
     others: Vec<Expr>,
     /// `LATERAL` may look at any of its columns.
     is_lateral: bool,
-    limit: Option<Limit>,
+    cut: Option<Cut>,
     /// Outermost first; the last one is that of the search.
     levels: Vec<Level>,
     params: Vec<Value>,
     /// Values of functions, and of sub-selects, that have one for the whole statement.
     calls: Vec<(HostFunction, Value)>,
     once: Vec<Option<Arc<[Row]>>>,
-}
-
-/// Where a search has stopped.
-#[derive(Debug)]
-struct Limit {
-    /// The targets of the query; NULL for those that it does not sort by.
-    keys: Vec<Expr>,
-    order: Order,
-    last: Row,
 }
 
 fn unknown() -> DbError {
@@ -97,13 +89,13 @@ impl Kept {
                 None => open.push(test),
             }
         }
-        if let Some(Limit { keys, order, last }) = &self.limit {
+        if let Some(Cut { keys, order, last }) = &self.cut {
             let of = |row| -> Option<Vec<Value>> {
                 keys.iter()
                     .map(|key| self.value(key, row, 0, None))
                     .collect()
             };
-            match of(row).zip(of(last)) {
+            match of(row).zip(last.as_ref().and_then(of)) {
                 // Among rows that sort the same, any is a right answer.
                 Some((row, last)) if order.compare(&row, &last).is_ge() => return None,
                 Some(_) => {}
@@ -160,6 +152,11 @@ impl Mentions {
     }
 }
 
+/// The entries and columns that the order of a query follows from.
+pub(super) fn sorted_by(query: &Query, select: &Select) -> Vec<(usize, usize)> {
+    Mentions::of(query.sort.iter().map(|key| &select.targets[key.target])).columns
+}
+
 impl walk::Visitor for Mentions {
     fn expr(&mut self, e: &Expr) {
         match e {
@@ -190,7 +187,7 @@ impl Exec<'_> {
         &mut self,
         source: &Source,
         search: &Searching,
-        cut: Option<&Cut<'_>>,
+        cut: Option<&Cut>,
         around: Around<'_>,
     ) -> Vec<(u32, Condition)> {
         let kept = Rc::new(self.keep(source, search, cut, around));
@@ -218,29 +215,12 @@ impl Exec<'_> {
         &mut self,
         source: &Source,
         search: &Searching,
-        cut: Option<&Cut<'_>>,
+        cut: Option<&Cut>,
         around: Around<'_>,
     ) -> Kept {
-        let (tests, mut others) = tests_of(source, search);
-        let mut limit = None;
-        let mut functions = Mentions::of(&tests).functions;
-        if let Some(Cut {
-            query,
-            select,
-            last,
-        }) = cut
-        {
-            let mut keys = vec![Expr::Const(Value::Null); select.targets.len()];
-            for key in &query.sort {
-                keys[key.target] = select.targets[key.target].clone();
-            }
-            functions.extend(Mentions::of(&keys).functions);
-            let order = self.order(&query.sort);
-            match last.clone() {
-                Some(last) => limit = Some(Limit { keys, order, last }),
-                None => others.extend(keys),
-            }
-        }
+        let (tests, others) = tests_of(source, search);
+        let keys = cut.iter().flat_map(|cut| &cut.keys);
+        let functions = Mentions::of(tests.iter().chain(keys)).functions;
         let mut levels: Vec<Level> = around.with(&search.bound, |scope| {
             let level = |scope: &Scope<'_>| Level {
                 rows: scope.rows.iter().map(|row| Row::from(*row)).collect(),
@@ -268,7 +248,7 @@ impl Exec<'_> {
             is_lateral: source.range[search.entry..]
                 .iter()
                 .any(|entry| entry.lateral),
-            limit,
+            cut: cut.cloned(),
             levels,
             params: around.params.to_vec(),
             calls: functions.into_iter().filter_map(call).collect(),
@@ -280,33 +260,7 @@ impl Exec<'_> {
 /// The conditions that a row of the search must pass to make any difference, and the others that look at it.
 fn tests_of(source: &Source, search: &Searching) -> (Vec<Expr>, Vec<Expr>) {
     let here = 1u64 << search.entry;
-    let mut tests: Vec<&Conjunct> = source.filter.iter().collect();
-    let mut others: Vec<&Conjunct> = Vec::new();
-    let mut node = source.from.as_ref();
-    while let Some(From::Join {
-        kind,
-        left,
-        right,
-        on,
-    }) = node
-    {
-        let is_left = entries(left) & here != 0;
-        let (is_optional, is_preserved) = match kind {
-            Join::Cross | Join::Inner => (false, false),
-            Join::Left => (!is_left, is_left),
-            Join::Right => (is_left, !is_left),
-            Join::Full => (true, true),
-        };
-        // By being there, a row keeps NULLs from standing in its place, whatever is asked of them outside.
-        if is_optional {
-            others.append(&mut tests);
-        }
-        match is_preserved {
-            true => others.extend(on),
-            false => tests.extend(on),
-        }
-        node = Some(if is_left { left } else { right });
-    }
+    let (mut tests, mut others) = source.conditions_of(search.entry);
     others.extend(tests.extract_if(.., |c| c.uses & !(search.have | here) != 0));
     let own = |all: Vec<&Conjunct>| {
         let own = all.into_iter().filter(|c| c.uses & here != 0);

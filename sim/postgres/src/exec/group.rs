@@ -129,7 +129,8 @@ impl Exec<'_> {
                 None => return Ok(false),
             }
         }
-        for (index, backward) in &ends {
+        for ((index, backward), aggregate) in ends.iter().zip(&grouping.aggregates) {
+            let mut extreme = Bound::default();
             let entries = self.store.index_scan(*index, *backward);
             let mut found = Vec::new();
             for entry in entries.iter().filter(|entry| !entry.key[0].is_null()) {
@@ -142,10 +143,12 @@ impl Exec<'_> {
                 }
                 let bound = [self.bind(entry.version)];
                 if self.all_hold(&select.source.filter, &bound, around)? {
+                    [extreme] = bound;
                     break;
                 }
             }
             self.note_versions(*index, &found)?;
+            self.trace_extreme(&select.source, aggregate, extreme, around);
         }
         Ok(!ends.is_empty())
     }

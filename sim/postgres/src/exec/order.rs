@@ -12,12 +12,12 @@ use crate::plan::query::SortKey;
 use crate::plan::types::Type;
 
 /// `ORDER BY`, ready to compare rows.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Order {
     keys: Vec<Key>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Key {
     position: usize,
     descending: bool,
@@ -27,6 +27,17 @@ struct Key {
 }
 
 impl Order {
+    /// By the first value alone, NULLs last.
+    pub(super) fn of_first(descending: bool) -> Order {
+        let key = Key {
+            position: 0,
+            descending,
+            nulls_first: false,
+            labels: None,
+        };
+        Order { keys: vec![key] }
+    }
+
     /// Compares two rows.
     pub(super) fn compare(&self, a: &[Value], b: &[Value]) -> Ordering {
         self.compare_first(self.keys.len(), a, b)

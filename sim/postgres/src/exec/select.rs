@@ -307,7 +307,10 @@ impl Exec<'_> {
                 Locked::Keep => {}
                 Locked::Drop => return Ok(Flow::More),
                 Locked::Replaced => match self.recheck(select, bound, around)? {
-                    Some(again) => row = again,
+                    Some(again) => {
+                        self.trace_replaced(query, select, bound);
+                        row = again;
+                    }
                     None => return Ok(Flow::More),
                 },
             }

@@ -61,7 +61,7 @@ impl Exec<'_> {
         fixed: Option<&[Bound]>,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
-        if fixed.is_some() || !self.store.is_traced() {
+        if !self.store.is_traced() || fixed.is_some() || self.unnoted {
             return self.source_rows(source, around, fixed, sink);
         }
         self.traced(source, None, around, &mut |exec| {
@@ -166,7 +166,7 @@ impl Exec<'_> {
         let Some((stage, rest)) = stages.split_first() else {
             return sink(self, bound);
         };
-        let have_then = have | entries(stage.node);
+        let have_then = have | stage.node.entries();
         // The inner stages share `kept`, which the node below must not borrow meanwhile.
         let mut inner: Kept = std::mem::take(kept);
         let mut own: Kept = vec![None; input.source.range.len()];
@@ -236,7 +236,7 @@ impl Exec<'_> {
         bound: &mut [Bound],
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
-        let have_left = have | entries(left);
+        let have_left = have | left.entries();
         let mut inner: Kept = vec![None; kept.len()];
         self.node(input, left, have, kept, bound, &mut |exec, bound| {
             exec.node(
@@ -270,7 +270,7 @@ impl Exec<'_> {
         bound: &mut [Bound],
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
-        let have_left = have | entries(left);
+        let have_left = have | left.entries();
         let mut inner: Kept = vec![None; kept.len()];
         // Which rows of the right side found a partner, in the order of its scan.
         let mut partnered: Vec<bool> = Vec::new();
@@ -511,14 +511,6 @@ impl Exec<'_> {
     }
 }
 
-/// The entries below a node, as a bit set.
-pub(super) fn entries(node: &From) -> u64 {
-    match node {
-        From::Entry(entry) => 1 << entry,
-        From::Join { left, right, .. } => entries(left) | entries(right),
-    }
-}
-
 /// Unbinds the entries below a node: an outer join leaves them out.
 fn clear(node: &From, bound: &mut [Bound]) {
     match node {
@@ -601,7 +593,7 @@ impl Exec<'_> {
                 .or_else(|| nodes.iter().position(ready))
                 .unwrap_or(0);
             let node = nodes.remove(next);
-            have |= entries(node);
+            have |= node.entries();
             let last = nodes.is_empty();
             // A volatile condition without rows belongs to the complete row.
             let (checks, rest) = pool.into_iter().partition(|c| {

@@ -4,12 +4,14 @@
 //! newer version. A block that has to wait tells nothing, for it will run again under the same snapshot.
 
 use rowlock_engine::trace::{Search, Sees, Trace};
-use rowlock_model::Row;
+use rowlock_model::{Row, Value};
 
 use super::bound::{Around, Bound};
-use super::condition::{Cut, Searching};
+use super::condition::{Cut, Searching, sorted_by};
+use super::order::Order;
 use super::write::Replaced;
 use super::{Exec, Flow, Stop};
+use crate::plan::expr::{Aggregate, AggregateFunction, Expr};
 use crate::plan::query::{OnBusy, Query, RowLock, Select, Source};
 use crate::{LockOutcome, Store, VersionId};
 
@@ -28,8 +30,21 @@ pub(super) struct Block {
     reads: Vec<Met>,
     skipped: Vec<Met>,
     rechecked: Vec<Met>,
-    /// The row of the first entry that came last in its order.
-    reached: Option<Row>,
+    /// The rows that came last in its order, as they were sorted.
+    reached: Vec<Bound>,
+}
+
+impl Block {
+    fn of(source: &Source) -> Block {
+        Block {
+            source,
+            searches: Vec::new(),
+            reads: Vec::new(),
+            skipped: Vec::new(),
+            rechecked: Vec::new(),
+            reached: Vec::new(),
+        }
+    }
 }
 
 impl Store {
@@ -58,35 +73,74 @@ impl Exec<'_> {
         around: Around<'_>,
         run: &mut dyn FnMut(&mut Exec<'_>) -> Result<Flow, Stop>,
     ) -> Result<Flow, Stop> {
-        self.blocks.push(Block {
-            source,
-            searches: Vec::new(),
-            reads: Vec::new(),
-            skipped: Vec::new(),
-            rechecked: Vec::new(),
-            reached: None,
-        });
+        self.blocks.push(Block::of(source));
         let result = run(self);
         let block = self.blocks.pop().expect("it was pushed");
         if matches!(result, Err(Stop::Wait)) {
             return result;
         }
         let cut = query.filter(|_| !matches!(result, Ok(Flow::More)));
-        let cut = cut.map(|(query, select)| Cut {
-            query,
-            select,
-            last: block
-                .reached
-                .filter(|_| source.range.len() == 1 && !query.with_ties),
+        let cut = cut.map(|(query, select)| {
+            let mut keys = vec![Expr::Const(Value::Null); select.targets.len()];
+            for key in &query.sort {
+                keys[key.target] = select.targets[key.target].clone();
+            }
+            let last = match &block.reached[..] {
+                [only] if !query.with_ties => only.row.clone(),
+                _ => None,
+            };
+            let order = self.order(&query.sort);
+            Cut { keys, order, last }
         });
+        let locks = query.map_or(&[][..], |(query, _)| &query.locks);
+        self.tell(source, block, locks, cut.as_ref(), around);
+        result
+    }
+
+    /// `min` or `max` of a table was taken from this row, at an end of an index.
+    pub(super) fn trace_extreme(
+        &mut self,
+        source: &Source,
+        aggregate: &Aggregate,
+        found: Bound,
+        around: Around<'_>,
+    ) {
+        if !self.store.is_traced() {
+            return;
+        }
+        let block = Block {
+            searches: vec![Searching {
+                entry: 0,
+                have: 0,
+                bound: vec![Bound::default()],
+            }],
+            reads: Vec::from_iter(found.version.map(|version| self.store.met(0, version))),
+            ..Block::of(source)
+        };
+        let cut = Cut {
+            keys: aggregate.args.clone(),
+            order: Order::of_first(aggregate.function == AggregateFunction::Max),
+            last: found.row,
+        };
+        self.tell(source, block, &[], Some(&cut), around);
+    }
+
+    fn tell(
+        &mut self,
+        source: &Source,
+        block: Block,
+        locks: &[RowLock],
+        cut: Option<&Cut>,
+        around: Around<'_>,
+    ) {
         let read = |Met { table, row, .. }| Trace::Read { table, row };
         let skipped = |Met { table, row, .. }| Trace::Skipped { table, row };
         let mut traces: Vec<Trace> = block.reads.into_iter().map(read).collect();
         traces.extend(block.skipped.into_iter().map(skipped));
         for search in &block.searches {
-            let mut locks = query.iter().flat_map(|(query, _)| &query.locks);
+            let mut locks = locks.iter();
             let skips = locks.any(|lock| lock.entry == search.entry && lock.busy == OnBusy::Skip);
-            for (table, condition) in self.conditions(source, search, cut.as_ref(), around) {
+            for (table, condition) in self.conditions(source, search, cut, around) {
                 let is_here = |met: &&Met| met.entry == search.entry && met.table == table;
                 let rechecked = block.rechecked.iter().filter(is_here);
                 traces.push(Trace::Search(Search {
@@ -101,7 +155,6 @@ impl Exec<'_> {
         for trace in traces {
             self.store.world.trace.push(self.session, trace);
         }
-        result
     }
 
     /// Notes something in the block of a source, if that is traced.
@@ -132,7 +185,21 @@ impl Exec<'_> {
     #[inline]
     pub(super) fn trace_reached(&mut self, source: &Source, bound: &[Bound]) {
         self.in_block(source, |block, _| {
-            block.reached = bound.first().and_then(|first| first.row.clone());
+            block.reached = bound.to_vec();
+        });
+    }
+
+    /// Newer versions are bound instead of those that were reached, and keep their place in the order: if they
+    /// would have another one, the old ones are read as well (manual, `SELECT`, "The Locking Clause", Caution).
+    pub(super) fn trace_replaced(&mut self, query: &Query, select: &Select, bound: &[Bound]) {
+        self.in_block(&select.source, |block, store| {
+            for (entry, column) in sorted_by(query, select) {
+                let value = |of: &[Bound]| of.get(entry)?.row.as_ref()?.get(column).cloned();
+                if value(&block.reached) != value(bound) {
+                    let old = block.reached[entry].version;
+                    block.reads.extend(old.map(|old| store.met(entry, old)));
+                }
+            }
         });
     }
 

@@ -225,6 +225,73 @@ pub enum From {
     },
 }
 
+impl From {
+    /// The entries below it, a bit each.
+    pub fn entries(&self) -> u64 {
+        match self {
+            From::Entry(entry) => 1 << entry,
+            From::Join { left, right, .. } => left.entries() | right.entries(),
+        }
+    }
+}
+
+impl Source {
+    /// The conditions above an entry: those that a row of it must pass to make any difference, and the others.
+    ///
+    /// An outer join keeps the rows of its preserved side whatever its `ON` says. And a row of its other side keeps
+    /// NULLs from standing in its place, which matters unless those would not pass either.
+    pub fn conditions_of(&self, entry: usize) -> (Vec<&Conjunct>, Vec<&Conjunct>) {
+        let here = 1u64 << entry;
+        let mut needed: Vec<&Conjunct> = self.filter.iter().collect();
+        let mut others = Vec::new();
+        let mut node = self.from.as_ref();
+        while let Some(From::Join {
+            kind,
+            left,
+            right,
+            on,
+        }) = node
+        {
+            let is_left = left.entries() & here != 0;
+            let (is_optional, is_preserved) = match kind {
+                Join::Cross | Join::Inner => (false, false),
+                Join::Left => (!is_left, is_left),
+                Join::Right => (is_left, !is_left),
+                Join::Full => (true, true),
+            };
+            if is_optional {
+                let stays = |c: &Conjunct| {
+                    rejects_nulls(&c.expr, entry) && (!is_preserved || c.uses == here)
+                };
+                others.extend(needed.extract_if(.., |c| !stays(c)));
+            }
+            match is_preserved {
+                true => others.extend(on),
+                false => needed.extend(on),
+            }
+            node = Some(if is_left { left } else { right });
+        }
+        (needed, others)
+    }
+}
+
+/// Whether a condition is known not to be true if all columns of an entry are NULL.
+fn rejects_nulls(condition: &Expr, of: usize) -> bool {
+    fn is_null(expr: &Expr, of: usize) -> bool {
+        match expr {
+            Expr::Column { level, entry, .. } => *level == 0 && *entry as usize == of,
+            Expr::Cast { expr, .. } | Expr::Not(expr) => is_null(expr, of),
+            Expr::Compare { sides, .. } => is_null(&sides.0, of) || is_null(&sides.1, of),
+            _ => false,
+        }
+    }
+    match condition {
+        Expr::IsNull { expr, negated } => *negated && is_null(expr, of),
+        Expr::AnyOfArray { all, sides, .. } => !all && is_null(&sides.0, of),
+        other => is_null(other, of),
+    }
+}
+
 /// The joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Join {

@@ -12,33 +12,26 @@ use crate::plan::catalog::{Index, IndexMethod, Table};
 use crate::plan::expr::{
     Compare, Comparison, Expr, Function, Host, HostFunction, Scope, SystemColumn, test,
 };
-use crate::plan::query::{
-    Access, Conjunct, From, Join, KeyCondition, KeyOp, RangeKind, Source, SubPlan,
-};
+use crate::plan::query::{Access, Conjunct, KeyCondition, KeyOp, RangeKind, Source, SubPlan};
 use crate::plan::types::Type;
 use crate::plan::walk;
 
 /// Fills in the access paths of every stored table.
 pub(super) fn choose(source: &mut Source) {
-    let conditions = conditions(source);
     for i in 0..source.range.len() {
         let RangeKind::Table(table) = source.range[i].kind.clone() else {
             continue;
         };
-        let paths = paths(&table, i as u32, &conditions);
+        let paths = paths(&table, i as u32, &conditions(source, i));
         let entry = &mut source.range[i];
         entry.access = first_bound(&paths);
         entry.paths = paths;
     }
 }
 
-/// The conditions that may be used to find rows.
-pub(super) fn conditions(source: &Source) -> Vec<Conjunct> {
-    let mut conditions: Vec<Conjunct> = source.filter.clone();
-    if let Some(from) = &source.from {
-        join_conditions(from, &mut conditions);
-    }
-    conditions
+/// The conditions that may be used to find the rows of an entry.
+pub(super) fn conditions(source: &Source, entry: usize) -> Vec<Conjunct> {
+    source.conditions_of(entry).0.into_iter().cloned().collect()
 }
 
 /// The access through an index that needs nothing else to be bound.
@@ -97,24 +90,6 @@ pub(super) fn conditions_on(key: &Expr, entry: u32, conditions: &[Conjunct]) -> 
         })
         .filter(|condition| condition.uses == 0)
         .collect()
-}
-
-/// Conditions of joins that may be used to find rows: of inner joins, and of outer joins for the
-/// side that is looked up.
-fn join_conditions(from: &From, out: &mut Vec<Conjunct>) {
-    if let From::Join {
-        kind,
-        left,
-        right,
-        on,
-    } = from
-    {
-        join_conditions(left, out);
-        join_conditions(right, out);
-        if *kind != Join::Full {
-            out.extend(on.iter().cloned());
-        }
-    }
 }
 
 /// The path with only those conditions that need no entries beyond `ready`; nothing if the leading

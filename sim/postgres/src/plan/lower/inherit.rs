@@ -78,7 +78,6 @@ impl Lowering<'_> {
 
     fn choose_members(&mut self, source: &mut Source) {
         access::choose(source);
-        let conditions = access::conditions(source);
         for i in 0..source.range.len() {
             let RangeKind::Table(table) = source.range[i].kind.clone() else {
                 continue;
@@ -86,6 +85,7 @@ impl Lowering<'_> {
             if source.range[i].only {
                 continue;
             }
+            let conditions = access::conditions(source, i);
             let tables = self.kept_members(&table, i as u32, &conditions);
             if let [only] = &tables[..]
                 && only.id == table.id

@@ -1,0 +1,166 @@
+//! `anomalies` and `serializable` share no code, and so each judges the other on random programs: a run without a
+//! cycle is equal to a serial one, and at SERIALIZABLE no run has either fault.
+
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+use proptest::sample::select;
+use rowlock_model::{Dialect, Guarantee, Isolation, Session as _};
+use rowlock_sim::database::Database;
+use rowlock_sim::explore::{Explorer, Reductions, Worker};
+
+use super::{LIMIT, check, on_server, quick, rng, rng_of_the_long_tests};
+
+/// A table with a key, one with a second index, one with neither, and a view.
+const SETUP: &str = "CREATE TABLE a (id INT PRIMARY KEY, v INT, w INT); \
+    CREATE TABLE b (id INT PRIMARY KEY, v INT, w INT); CREATE INDEX b_v ON b (v); \
+    CREATE TABLE c (id INT, v INT, w INT); \
+    INSERT INTO a VALUES (1, 0, 0), (2, 1, 0); INSERT INTO b VALUES (1, 1, 0), (2, 0, 0); \
+    INSERT INTO c VALUES (1, 0, 0), (1, 0, 0), (2, 1, 0); \
+    CREATE VIEW pairs AS SELECT a.id, b.v FROM a JOIN b ON b.id = a.id";
+
+/// `$t` is a table and `$u` another one, `$i` a key, `$k` a value, `$n` a key that nobody else inserts.
+const READS: &[&str] = &[
+    "SELECT v, w FROM $t WHERE id = $i",
+    "SELECT id FROM $t WHERE v = $k",
+    "SELECT w FROM $t WHERE v = $k OR id = $i",
+    "SELECT count(*), sum(w) FROM $t WHERE v >= $k",
+    "SELECT min(v) FROM $t",
+    "SELECT max(id) FROM $t",
+    "SELECT DISTINCT v FROM $t ORDER BY v LIMIT 1",
+    "SELECT id FROM $t WHERE v <= $k ORDER BY id LIMIT 1",
+    "SELECT v FROM $t ORDER BY v DESC LIMIT 1 OFFSET 1",
+    "SELECT EXISTS (SELECT 1 FROM $t WHERE v = $k)",
+    "SELECT id FROM $t WHERE id IN (SELECT v FROM $u)",
+    "SELECT id FROM $t WHERE v = (SELECT max(v) FROM $u)",
+    "SELECT id FROM $t x WHERE NOT EXISTS (SELECT 1 FROM $u y WHERE y.id = x.v)",
+    "SELECT x.id, y.w FROM $t x JOIN $u y ON y.id = x.v",
+    "SELECT x.w + y.w AS s FROM $t x JOIN $u y ON y.id = x.id ORDER BY s DESC LIMIT 1",
+    "SELECT x.id FROM $t x LEFT JOIN $u y ON y.v = x.id WHERE y.id IS NULL",
+    "WITH x AS (SELECT id, v FROM $t WHERE id <> $i) SELECT id FROM x WHERE v = $k",
+    "SELECT v FROM $t WHERE id = $i UNION SELECT id FROM $u WHERE v = $k",
+    "SELECT id FROM pairs WHERE v = $k",
+    "SELECT id FROM $t WHERE v = $k $lock",
+    "SELECT v FROM $t ORDER BY v LIMIT 1 $lock",
+    "SELECT id, w FROM $t WHERE id < 3 ORDER BY id DESC $lock",
+];
+
+const WRITES: &[&str] = &[
+    "UPDATE $t SET v = $k WHERE id = $i",
+    "UPDATE $t SET v = NULL WHERE id = $i",
+    "UPDATE $t SET w = w + 1 WHERE id = $i",
+    "UPDATE $t SET v = v + 1 WHERE v = $k",
+    "UPDATE $t SET w = 2 * w + $i",
+    "UPDATE $t SET w = (SELECT count(*) FROM $u WHERE v = $k) WHERE id = $i",
+    "UPDATE $t SET v = 2 WHERE id IN (SELECT id FROM $u WHERE v = $k)",
+    "INSERT INTO $t VALUES ($n, $k, 0)",
+    "INSERT INTO $t SELECT $n, $k, 0 WHERE NOT EXISTS (SELECT 1 FROM $u WHERE v = 2)",
+    "DELETE FROM $t WHERE id = $i",
+    "DELETE FROM $t WHERE v = $k",
+    "SAVEPOINT s; DELETE FROM $t WHERE id = $i; ROLLBACK TO s",
+];
+
+/// Sessions of one transaction each.
+#[derive(Clone, Debug)]
+struct Program {
+    dialect: Dialect,
+    level: Isolation,
+    sessions: Vec<Vec<String>>,
+}
+
+fn programs() -> impl Strategy<Value = Program> {
+    use Dialect::{MariaDb, MySql, Postgres, Sqlite};
+    use Isolation::{ReadCommitted, RepeatableRead, Serializable};
+    let form = prop_oneof![select(READS), select(WRITES)];
+    let statement = (form, prop::bool::weighted(0.25), 1..=2, 0..=2);
+    let sessions = prop::collection::vec(prop::collection::vec(statement, 2..=3), 2);
+    let dialect = select(&[Postgres, Postgres, MySql, MariaDb, Sqlite][..]);
+    let level = select(&[ReadCommitted, RepeatableRead, Serializable][..]);
+    let tables = Just(["a", "b", "c"]).prop_shuffle();
+    (dialect, level, tables, sessions).prop_map(|(dialect, level, tables, sessions)| {
+        let mut keys = [0, 3, -1, 4, -2, 5].into_iter().cycle();
+        let mut text = |(form, other, i, k): (&str, bool, i32, i32)| {
+            form.replace("$t", tables[usize::from(other)])
+                .replace("$u", tables[usize::from(!other)])
+                .replace("$i", &i.to_string())
+                .replace("$k", &k.to_string())
+                .replace("$n", &keys.next().expect("a cycle").to_string())
+                .replace("$lock", if dialect == Sqlite { "" } else { "FOR UPDATE" })
+        };
+        let sessions = sessions
+            .into_iter()
+            .map(|all| all.into_iter().map(&mut text).collect());
+        Program {
+            dialect,
+            level: if dialect == Sqlite {
+                Serializable
+            } else {
+                level
+            },
+            sessions: sessions.collect(),
+        }
+    })
+}
+
+/// What is violated. A run ends at its first cycle, so only those without one are asked for a serial order.
+fn violated<D: Database>(
+    db: D,
+    program: &Program,
+    reductions: Reductions,
+) -> Result<BTreeSet<String>, String> {
+    let mut explorer = Explorer::new(db).setup(SETUP).reductions(reductions);
+    for guarantee in Guarantee::ANOMALIES
+        .into_iter()
+        .chain([Guarantee::Serializable])
+    {
+        explorer = explorer.guarantee(guarantee);
+    }
+    for (at, statements) in program.sessions.iter().enumerate() {
+        let script = format!("BEGIN; {}; COMMIT", statements.join("; "));
+        let run = move |mut worker: Worker| {
+            let script = script.clone();
+            async move {
+                let mut session = worker.session();
+                for statement in script.split("; ") {
+                    if session.exec(statement, &[]).await.is_err() {
+                        let _ = session.exec("ROLLBACK", &[]).await;
+                        break;
+                    }
+                }
+            }
+        };
+        explorer = explorer
+            .process(format!("p{at}"), run)
+            .isolation(program.level);
+    }
+    let survey = explorer.survey().map_err(|error| error.to_string())?;
+    match survey.violated.keys().find(|name| name.starts_with(LIMIT)) {
+        Some(limit) => Err(limit.clone()),
+        None => Ok(survey.violated.into_keys().collect()),
+    }
+}
+
+fn judge(program: &Program) -> Result<(), String> {
+    let with = |reductions| on_server!(program.dialect, |db| violated(db, program, reductions));
+    let (all, some) = (with(Reductions::NONE)?, with(Reductions::ALL)?);
+    if all.contains(Guarantee::Serializable.name()) {
+        Err("a run without a cycle has no serial order".to_owned())
+    } else if program.level == Isolation::Serializable && !all.is_empty() {
+        Err(format!("{all:?} at SERIALIZABLE"))
+    } else if all != some {
+        Err(format!("{some:?} with reductions, {all:?} without"))
+    } else {
+        Ok(())
+    }
+}
+
+#[test]
+fn random_runs_without_a_cycle_are_serial() {
+    check(quick(1_000), rng(), &programs(), judge);
+}
+
+#[test]
+#[ignore = "takes minutes in release"]
+fn many_random_runs_without_a_cycle_are_serial() {
+    check(20_000, rng_of_the_long_tests(), &programs(), judge);
+}

@@ -1,0 +1,209 @@
+//! Statements that read or change something else than rows: the schema, settings, counters, locks as such. Each
+//! must say so in its footprint, and what it leaves must be in the fingerprint; else some answer is lost.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use proptest::prelude::*;
+use proptest::sample::select;
+use rowlock_model::{Dialect, Session as _};
+use rowlock_sim::database::Database;
+use rowlock_sim::explore::{Explorer, Reductions, Worker};
+
+use super::{check, on_server, quick, rng, rng_of_the_long_tests};
+
+const EVERYWHERE: &[&str] = &[
+    "BEGIN",
+    "COMMIT",
+    "ROLLBACK",
+    "SAVEPOINT s",
+    "ROLLBACK TO s",
+    "SELECT * FROM t",
+    "SELECT * FROM u",
+    "SELECT w FROM t",
+    "UPDATE t SET v = v + 1 WHERE id = 1",
+    "INSERT INTO t (v) VALUES (5)",
+    "INSERT INTO u VALUES (1)",
+    "DELETE FROM t WHERE id = 2",
+    "CREATE TABLE u (id INT)",
+    "CREATE TABLE IF NOT EXISTS u (id INT)",
+    "CREATE TEMPORARY TABLE u (id INT)",
+    "CREATE VIEW u AS SELECT id FROM t",
+    "CREATE UNIQUE INDEX i ON t (v)",
+    "ALTER TABLE t ADD w INT",
+    "ALTER TABLE t RENAME TO u",
+    "DROP TABLE IF EXISTS u",
+    "DROP TABLE t",
+];
+
+const POSTGRES: &[&str] = &[
+    "BEGIN ISOLATION LEVEL REPEATABLE READ",
+    "SELECT id FROM t FOR SHARE",
+    "SELECT id FROM t FOR UPDATE NOWAIT",
+    "SELECT xmin, xmax FROM t",
+    "SELECT ctid FROM t",
+    "SELECT txid_current()",
+    "SELECT txid_snapshot_xmin(txid_current_snapshot())",
+    "SELECT last_value FROM t_id_seq",
+    "SELECT setval('t_id_seq', 1)",
+    "SELECT to_regclass('u')",
+    "SELECT pg_try_advisory_lock(1)",
+    "SELECT pg_advisory_xact_lock_shared(1)",
+    "SELECT pg_advisory_unlock_all()",
+    "SELECT count(*) FROM pg_locks",
+    "SELECT count(*) FROM pg_prepared_xacts",
+    "SELECT count(*) FROM information_schema.columns WHERE table_name = 't'",
+    "SELECT count(*) FROM pg_stat_activity WHERE state = 'idle'",
+    "PREPARE TRANSACTION 'p'",
+    "COMMIT PREPARED 'p'",
+    "DECLARE c CURSOR FOR SELECT v FROM t",
+    "FETCH 1 FROM c",
+    "LOCK t IN SHARE MODE NOWAIT",
+    "LOCK u",
+    "TRUNCATE t",
+    "ANALYZE t",
+    "VACUUM t",
+    "DISCARD ALL",
+];
+
+const INNODB: &[&str] = &[
+    "START TRANSACTION WITH CONSISTENT SNAPSHOT",
+    "SET autocommit = 0",
+    "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED",
+    "SET GLOBAL innodb_lock_wait_timeout = 7",
+    "SET @x = (SELECT max(id) FROM u)",
+    "SELECT @@global.innodb_lock_wait_timeout, @x",
+    "SELECT id FROM t FOR UPDATE NOWAIT",
+    "SELECT LAST_INSERT_ID (), ROW_COUNT ()",
+    "SELECT GET_LOCK('l', 0)",
+    "SELECT IS_FREE_LOCK('l')",
+    "SELECT RELEASE_ALL_LOCKS()",
+    "SHOW GLOBAL VARIABLES LIKE 'innodb_lock_wait_timeout'",
+    "SHOW TABLES",
+    "SHOW COLUMNS FROM t",
+    "SHOW CREATE TABLE t",
+    "SHOW WARNINGS",
+    "PREPARE p FROM 'SELECT * FROM u'",
+    "EXECUTE p",
+    "CREATE PROCEDURE q() DELETE FROM t",
+    "CALL q()",
+    "LOCK TABLES t READ",
+    "LOCK TABLES u WRITE",
+    "FLUSH TABLES WITH READ LOCK",
+    "UNLOCK TABLES",
+    "TRUNCATE t",
+    "ANALYZE TABLE u",
+];
+
+const SQLITE: &[&str] = &[
+    "BEGIN IMMEDIATE",
+    "BEGIN EXCLUSIVE",
+    "RELEASE s",
+    "SELECT last_insert_rowid (), changes (), total_changes ()",
+    "SELECT name FROM sqlite_master",
+    "SELECT (SELECT count(*) FROM sqlite_master)",
+    "SELECT * FROM sqlite_sequence",
+    "PRAGMA user_version",
+    "PRAGMA user_version = 7",
+    "PRAGMA data_version",
+    "PRAGMA table_info(t)",
+    "PRAGMA integrity_check",
+    "PRAGMA journal_mode",
+    "PRAGMA journal_mode = wal",
+    "PRAGMA journal_mode = delete",
+    "PRAGMA wal_checkpoint(truncate)",
+    "PRAGMA locking_mode = exclusive",
+    "PRAGMA locking_mode = normal",
+    "PRAGMA busy_timeout = 100",
+    "VACUUM",
+];
+
+#[derive(Clone, Debug)]
+struct Program {
+    dialect: Dialect,
+    sessions: Vec<Vec<&'static str>>,
+}
+
+fn programs(dialect: Dialect) -> impl Strategy<Value = Program> {
+    let own = match dialect {
+        Dialect::Postgres => POSTGRES,
+        Dialect::MySql | Dialect::MariaDb => INNODB,
+        Dialect::Sqlite => SQLITE,
+    };
+    let statement = prop_oneof![1 => Just("BEGIN"), 4 => select(EVERYWHERE), 4 => select(own)];
+    let sessions = prop::collection::vec(prop::collection::vec(statement, 1..=4), 2);
+    sessions.prop_map(move |sessions| Program { dialect, sessions })
+}
+
+/// Everything that a session may have been answered so far; without reductions, of every interleaving by itself.
+fn answers<D: Database>(
+    mut db: D,
+    program: &Program,
+    reductions: Option<Reductions>,
+) -> Result<BTreeSet<String>, String> {
+    let key = match program.dialect {
+        Dialect::Postgres => "SERIAL PRIMARY KEY",
+        Dialect::MySql | Dialect::MariaDb => "INT PRIMARY KEY AUTO_INCREMENT",
+        Dialect::Sqlite => "INTEGER PRIMARY KEY AUTOINCREMENT",
+    };
+    let setup = format!("CREATE TABLE t (id {key}, v INT); INSERT INTO t (v) VALUES (0), (1)");
+    // A search begins again when it meets a text that sees more than others; what was heard until then is void.
+    for statement in program.sessions.iter().flatten() {
+        db.prepare(statement);
+    }
+    let mut explorer = Explorer::new(db).setup(setup).may_hang();
+    let all = Rc::new(RefCell::new(BTreeSet::new()));
+    for (at, statements) in program.sessions.iter().cloned().enumerate() {
+        let all = Rc::clone(&all);
+        explorer = explorer.process(format!("p{at}"), move |mut worker: Worker| {
+            let (all, statements) = (Rc::clone(&all), statements.clone());
+            async move {
+                let mut session = worker.session();
+                let mut heard = Vec::new();
+                for statement in statements {
+                    let answer = session.exec(statement, &[]).await;
+                    heard.push(answer.map(|r| (r.affected, r.rows)).map_err(|e| e.code));
+                    all.borrow_mut().insert(format!("p{at}: {heard:?}"));
+                }
+            }
+        });
+    }
+    let survey = match reductions {
+        Some(reductions) => explorer.reductions(reductions).survey().map(Some),
+        None => explorer.enumerate(u64::MAX),
+    };
+    survey.map_err(|error| error.to_string())?;
+    Ok(all.take())
+}
+
+fn judge(program: &Program) -> Result<(), String> {
+    let with = |reductions| on_server!(program.dialect, |db| answers(db, program, reductions));
+    let all = with(None)?;
+    for reductions in [Reductions::NONE, Reductions::ALL] {
+        if let Some(lost) = all.difference(&with(Some(reductions))?).next() {
+            return Err(format!("{reductions:?} loses {lost}"));
+        }
+    }
+    Ok(())
+}
+
+fn everywhere() -> impl Strategy<Value = Program> {
+    prop_oneof![
+        programs(Dialect::Postgres),
+        programs(Dialect::MySql),
+        programs(Dialect::MariaDb),
+        programs(Dialect::Sqlite),
+    ]
+}
+
+#[test]
+fn random_rare_statements_lose_no_answer() {
+    check(quick(3_000), rng(), &everywhere(), judge);
+}
+
+#[test]
+#[ignore = "takes minutes in release"]
+fn many_random_rare_statements_lose_no_answer() {
+    check(100_000, rng_of_the_long_tests(), &everywhere(), judge);
+}
