@@ -244,7 +244,9 @@ pub(super) fn error(body: &[u8]) -> DbError {
 
 /// The packets of the last answer: numbers begin with 1 again for each request.
 pub(super) fn last_answer(packets: &[Packet]) -> &[Packet] {
-    let start = packets.iter().rposition(|p| p.sequence == 1);
+    // In a long answer they go round, by way of 0.
+    let begins = |at: &usize| packets[*at].sequence == 1 && packets[at - 1].sequence != 0;
+    let start = (1..packets.len()).rfind(begins);
     &packets[start.unwrap_or(0)..]
 }
 
@@ -407,6 +409,16 @@ mod tests {
             }
             assert_eq!(bodies, [b"ab".to_vec(), b"c".to_vec()], "cut at {cut}");
         }
+    }
+
+    #[test]
+    fn an_answer_goes_on_where_its_numbers_go_round() {
+        let packet = |number: u32| Packet {
+            sequence: number as u8,
+            body: Vec::new(),
+        };
+        let packets: Vec<_> = (1..=3).chain(1..=600).map(packet).collect();
+        assert_eq!(last_answer(&packets).len(), 600);
     }
 
     #[test]
