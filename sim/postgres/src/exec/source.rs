@@ -545,7 +545,10 @@ fn usable_keys<'a>(
 fn needs(source: &Source, node: &From) -> u64 {
     match node {
         From::Entry(index) if source.range[*index].lateral => (1u64 << index) - 1,
-        _ => 0,
+        From::Entry(_) => 0,
+        From::Join { left, right, .. } => {
+            (needs(source, left) | needs(source, right)) & !node.entries()
+        }
     }
 }
 

@@ -687,7 +687,15 @@ impl<'c> Lowering<'c> {
         }
         for (i, column) in columns.iter().enumerate() {
             let ty = next.columns[i].ty;
-            if ty == Type::Unknown {
+            // The type that the two have in common must be that of the first. A `varchar` would lose its
+            // length, of which nothing is known here.
+            if ty != column.ty && common_type(&[column.ty, ty]) == Ok(column.ty) {
+                let has_length = column.ty == Type::Varchar && ty != Type::Unknown;
+                absent(
+                    has_length,
+                    "a recursive query over varchar and another type",
+                    at,
+                )?;
                 convert_column(&mut next, i, column.ty.into(), at, self)?;
             } else if ty != column.ty {
                 return error(
