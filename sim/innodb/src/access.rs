@@ -91,12 +91,16 @@ fn contents(store: &Store, plan: &SourcePlan<'_>) -> u128 {
 fn choose_anew(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<TableId>) -> Choice {
     let range = &plan.source.range;
     let mut access: Vec<Access> = range.iter().map(|_| Access::all()).collect();
-    let after = prerequisites(plan);
+    let (after, outer_joins) = prerequisites(plan);
     let mut order: Vec<usize> = Vec::new();
     let mut bound = 0u64;
     let mut sorted = plan.order.is_empty();
     while order.len() < range.len() {
         let ready = (0..range.len()).filter(|i| !order.contains(i) && after[*i] & !bound == 0);
+        // The loops of an outer join follow each other: one that is begun is finished first.
+        let is_begun = |join: &&u64| **join & bound != 0 && **join & !bound != 0;
+        let begun = outer_joins.iter().find(is_begun);
+        let ready = ready.filter(|i| begun.is_none_or(|join| join & (1 << i) != 0));
         let options = ready.map(|i| (rank(store, plan, i, bound), i));
         let Some((_, next)) = options.min() else {
             // Cannot happen: the left side of a join never depends on its right side.
@@ -132,16 +136,23 @@ fn is_constant(store: &Store, plan: &SourcePlan<'_>, entry: usize) -> bool {
     rank(store, plan, entry, 0) == Rank::Constant
 }
 
-/// For each entry the entries that must be joined before it.
-fn prerequisites(plan: &SourcePlan<'_>) -> Vec<u64> {
-    let mut after = vec![0; plan.source.range.len()];
+/// For each entry the entries that must be joined before it; and the entries of each outer join, innermost first.
+fn prerequisites(plan: &SourcePlan<'_>) -> (Vec<u64>, Vec<u64>) {
+    let mut after: Vec<u64> = plan.source.range.iter().map(RangeEntry::needs).collect();
+    let mut outer_joins = Vec::new();
     if let Some(from) = &plan.source.from {
-        visit(from, 0, &mut after);
+        visit(from, 0, &mut after, &mut outer_joins);
     }
-    after
+    // What one entry needs from outside of its outer join, all of that join need.
+    for join in &outer_joins {
+        let entries = (0..after.len()).filter(|i| join & (1 << i) != 0);
+        let needs = entries.clone().fold(0, |all, i| all | after[i]) & !join;
+        entries.for_each(|i| after[i] |= needs);
+    }
+    (after, outer_joins)
 }
 
-fn visit(from: &From, before: u64, after: &mut [u64]) -> u64 {
+fn visit(from: &From, before: u64, after: &mut [u64], outer_joins: &mut Vec<u64>) -> u64 {
     match from {
         From::Entry(entry) => {
             after[*entry] |= before;
@@ -150,12 +161,14 @@ fn visit(from: &From, before: u64, after: &mut [u64]) -> u64 {
         From::Join {
             kind, left, right, ..
         } => {
-            let on_left = visit(left, before, after);
+            let on_left = visit(left, before, after, outer_joins);
             let before = match kind {
                 Join::Inner => before,
                 Join::Straight | Join::Left => before | on_left,
             };
-            on_left | visit(right, before, after)
+            let entries = on_left | visit(right, before, after, outer_joins);
+            outer_joins.extend((*kind == Join::Left).then_some(entries));
+            entries
         }
     }
 }
@@ -618,9 +631,10 @@ fn order_of(
         if fixed(column) {
             continue;
         }
-        // After all key columns, rows are unique: further keys do not matter.
+        // After all key columns, rows are unique: only keys of what is joined to them matter.
         let Some((at, next)) = columns.next() else {
-            return Some(reverse.unwrap_or(false));
+            let is_alone = order.iter().all(|key| key.reads_only(entry));
+            return is_alone.then_some(reverse.unwrap_or(false));
         };
         let backwards = key.descending != index.descending[at];
         if *next != column

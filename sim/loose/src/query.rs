@@ -253,6 +253,24 @@ pub struct RangeEntry {
     pub position: usize,
 }
 
+impl RangeEntry {
+    /// The entries of its level that a `LATERAL` sub-query reads, as a bit set.
+    pub fn needs(&self) -> u64 {
+        let mut needs = 0;
+        if let RangeKind::Subquery(query) = &self.kind {
+            crate::walk::query(&mut query.clone(), 1, &mut |expr, depth| {
+                if let Expr::Column { level, entry, .. } = expr
+                    && *level == depth
+                {
+                    needs |= 1 << *entry;
+                }
+                true
+            });
+        }
+        needs
+    }
+}
+
 /// What a range-table entry is.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RangeKind {
@@ -430,6 +448,13 @@ pub struct SortKey {
     pub descending: bool,
     /// NULLs come last in an ascending order (SQLite `NULLS LAST`), first in a descending one.
     pub nulls_flipped: bool,
+}
+
+impl SortKey {
+    /// Whether it is an expression that reads no other entry than this one.
+    pub fn reads_only(&self, entry: usize) -> bool {
+        matches!(&self.by, SortBy::Expr(expr) if crate::walk::entries(expr) & !(1 << entry) == 0)
+    }
 }
 
 /// What a sort key looks at.

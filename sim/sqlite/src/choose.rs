@@ -10,8 +10,8 @@ use rowlock_model::DbError;
 
 use rowlock_loose::catalog::{Index, KeyPart, Table};
 use rowlock_loose::errors;
-use rowlock_loose::expr::Expr;
-use rowlock_loose::lower::at_entry;
+use rowlock_loose::expr::{Compare, Expr};
+use rowlock_loose::lower::{at_entry, may_be_absent};
 use rowlock_loose::query::{
     From, HintKind, Join, KeyCondition, KeyOp, RangeEntry, RangeKind, SortBy, SortKey, Source,
 };
@@ -62,8 +62,10 @@ pub(super) fn choose(plan: &SourcePlan<'_>) -> Result<Choice, DbError> {
 fn best_order(plan: &SourcePlan<'_>) -> Result<Vec<usize>, DbError> {
     let count = plan.source.range.len();
     let written: Vec<usize> = (0..count).collect();
-    let fixed = plan.source.from.as_ref().is_some_and(is_fixed);
-    if !(2..=5).contains(&count) || fixed {
+    if let Some(from) = plan.source.from.as_ref().filter(|from| is_fixed(from)) {
+        return Ok(as_joined(from));
+    }
+    if !(2..=5).contains(&count) {
         return Ok(written);
     }
     let mut best: Option<(f64, Vec<usize>)> = None;
@@ -102,6 +104,33 @@ fn best_order(plan: &SourcePlan<'_>) -> Result<Vec<usize>, DbError> {
         }
     }
     Ok(best.map_or(written, |(_, order)| order))
+}
+
+/// What is not NULL if a condition is true.
+fn never_null(condition: &Expr) -> Vec<&Expr> {
+    match condition {
+        Expr::Compare { op, sides, .. } if !matches!(op, Compare::Is | Compare::IsNot) => {
+            vec![&sides.0, &sides.1]
+        }
+        Expr::IsNull {
+            expr,
+            negated: true,
+        }
+        | Expr::InList {
+            expr,
+            negated: false,
+            ..
+        } => vec![expr],
+        _ => Vec::new(),
+    }
+}
+
+/// The entries in the order of their loops: as written, but the sides of a right join have changed places.
+fn as_joined(from: &From) -> Vec<usize> {
+    match from {
+        From::Entry(entry) => vec![*entry],
+        From::Join { left, right, .. } => [as_joined(left), as_joined(right)].concat(),
+    }
 }
 
 /// Outer joins and `CROSS JOIN` are not reordered.
@@ -319,13 +348,17 @@ impl Look<'_> {
             Expr::And(items) => items.clone(),
             other => vec![other.clone()],
         };
+        // Where an outer join puts NULLs for the rows that the index has not, those must not pass.
+        let absent = self.source.from.as_ref().map_or(0, may_be_absent);
+        let is_optional = absent & (1 << self.number) != 0;
+        let is_column = |expr: &&Expr| matches!(expr, Expr::Column { .. });
         parts.iter().all(|part| {
-            self.source.filter.iter().any(|conjunct| {
-                conjunct.expr == *part
-                    || matches!((part, &conjunct.expr),
-                        (Expr::IsNull { expr, negated: true }, Expr::Compare { sides, .. })
-                            if expr.as_ref() == &sides.0 || expr.as_ref() == &sides.1)
-            })
+            (!is_optional || never_null(part).iter().any(is_column))
+                && self.source.filter.iter().any(|conjunct| {
+                    conjunct.expr == *part
+                        || matches!(part, Expr::IsNull { expr, negated: true }
+                            if never_null(&conjunct.expr).contains(&&**expr))
+                })
         })
     }
 

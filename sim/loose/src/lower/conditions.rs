@@ -73,14 +73,20 @@ fn of_joins(source: &Source, number: usize, from: &From, out: &mut Vec<KeyCondit
         inner |= entries_of(left);
     }
     if inner & (1 << number) != 0 {
+        let mut found = Vec::new();
         for conjunct in on {
-            of_conjunct(source, number, conjunct, None, out);
+            of_conjunct(source, number, conjunct, None, &mut found);
         }
+        // To the outer joins below it, `ON` is what `WHERE` is to all.
+        if (may_be_absent(left) | may_be_absent(right)) & (1 << number) != 0 {
+            found.retain(refuses_null);
+        }
+        out.append(&mut found);
     }
 }
 
 /// The entries that an outer join may leave without a row, as a bit set.
-fn may_be_absent(from: &From) -> u64 {
+pub fn may_be_absent(from: &From) -> u64 {
     match from {
         From::Entry(_) => 0,
         From::Join {
@@ -97,7 +103,9 @@ fn may_be_absent(from: &From) -> u64 {
 fn refuses_null(condition: &KeyCondition) -> bool {
     let refuses = |op: KeyOp| !matches!(op, KeyOp::IsNull | KeyOp::Is);
     let arms = condition.arms.iter();
-    refuses(condition.op) && arms.flatten().all(|(op, _)| refuses(*op))
+    refuses(condition.op)
+        && condition.union.iter().flatten().all(|arm| refuses(arm.op))
+        && arms.flatten().all(|(op, _)| refuses(*op))
 }
 
 /// The entries below a join, as a bit set.

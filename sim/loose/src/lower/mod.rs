@@ -35,7 +35,7 @@ use super::parse::Parsed;
 use super::plan::{Plan, PlanKind, TableUse};
 use super::program::{Program, Scope};
 use super::query::{Cte, CteId, Kind, OutputColumn, SubPlan, SubPlanId};
-pub use conditions::{at_entry, entries_of};
+pub use conditions::{at_entry, entries_of, may_be_absent};
 use names::Level;
 
 /// Resolves the names of a statement that is no control statement. The values of its parameters

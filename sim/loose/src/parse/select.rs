@@ -446,7 +446,7 @@ impl Parser<'_> {
         let at = self.at();
         let lateral = !self.is_sqlite() && self.eat_word("LATERAL");
         if self.is_symbol("(") {
-            if !self.begins_query() {
+            if !self.encloses_query(0) {
                 if lateral {
                     return Err(self.error());
                 }
@@ -504,6 +504,22 @@ impl Parser<'_> {
         let alias = self.alias()?;
         let hints = self.hints()?;
         Ok(TableRef::Table { name, alias, hints })
+    }
+
+    /// Whether the parenthesis so far ahead holds a query, and not a join that begins with a derived table.
+    fn encloses_query(&self, open: usize) -> bool {
+        if !self.symbol_ahead(open + 1, "(") {
+            return self.begins_query();
+        }
+        let (mut after, mut depth) = (open + 2, 1);
+        while depth > 0 && self.token_ahead(after).kind != crate::lex::TokenKind::End {
+            depth += i32::from(self.symbol_ahead(after, "("));
+            depth -= i32::from(self.symbol_ahead(after, ")"));
+            after += 1;
+        }
+        let mut words = "UNION INTERSECT EXCEPT ORDER LIMIT FOR LOCK".split(' ');
+        (self.symbol_ahead(after, ")") || words.any(|word| self.is_word_ahead(after, word)))
+            && self.encloses_query(open + 1)
     }
 
     /// `FORCE INDEX (..)`, `INDEXED BY i`.
