@@ -2,10 +2,11 @@
 //!
 //! * `expressions`: types, values and error codes of expressions over columns of many types;
 //! * `statements`: results of queries and writes of one session;
+//! * `shapes`: rows of joins, sub-selects and writes of many shapes, on PostgreSQL too;
 //! * `programs`: a few sessions on one SQLite file, every reply and who is busy;
 //! * `projects`: not random, but the SQL of queues, locks and schedulers that people use.
 //!
-//! SQLite is built in and always compared; MySQL and MariaDB where they are installed (otherwise their
+//! SQLite is built in and always compared; the servers where they are installed (otherwise their
 //! tests are ignored, by name; with `ROWLOCK_REQUIRE_LIVE=1` they fail). The tests whose names end with
 //! `deep` ask a hundred times as much and are run by name: `cargo test -p rowlock --test differential --
 //! --ignored expressions::mysql_deep`. `ROWLOCK_QUESTIONS` says how many, `ROWLOCK_SEED` from where.
@@ -17,6 +18,7 @@ mod grammar;
 mod pair;
 mod programs;
 mod projects;
+mod shapes;
 mod statements;
 
 use grammar::Grammar;
@@ -24,8 +26,10 @@ use libtest_mimic::{Arguments, Failed, Trial};
 use pair::{Pair, Side};
 use rowlock::real::server::{Flavour, installed};
 use rowlock::real::{Journal, RealStage, Target};
+use rowlock_model::Dialect;
 use rowlock_sim::engine::innodb::InnoDb;
 use rowlock_sim::engine::innodb::flavour;
+use rowlock_sim::engine::postgres::Postgres;
 use rowlock_sim::engine::sqlite::Sqlite;
 use rowlock_sim::stage::SimStage;
 
@@ -51,6 +55,16 @@ fn sqlite(setup: &str) -> Result<Pair, Failed> {
     Ok(Pair {
         real: Side::new(Box::new(real), setup)?,
         simulated: Side::new(Box::new(simulated), setup)?,
+        refused: 0,
+    })
+}
+
+fn postgres() -> Result<Pair, Failed> {
+    let real = RealStage::open(&Target::Postgres)?;
+    let simulated = SimStage::new("simulated PostgreSQL", Postgres::default);
+    Ok(Pair {
+        real: Side::new(Box::new(real), "")?,
+        simulated: Side::new(Box::new(simulated), "")?,
         refused: 0,
     })
 }
@@ -138,6 +152,18 @@ fn main() {
         (200, 20_000),
         |count, deep| statements::compare(sqlite("")?, &statements::SQLITE, seed(), count, deep),
     ));
+    trials.extend(both(
+        "shapes::postgres".to_owned(),
+        !required && !found.iter().any(|there| there.dialect == Dialect::Postgres),
+        (1_000, 100_000),
+        |count, _| shapes::compare(postgres()?, Dialect::Postgres, seed(), count),
+    ));
+    trials.extend(both(
+        "shapes::sqlite".to_owned(),
+        false,
+        (300, 30_000),
+        |count, _| shapes::compare(sqlite("")?, Dialect::Sqlite, seed(), count),
+    ));
     for (name, journal) in [("sqlite", Journal::Rollback), ("sqlite_wal", Journal::Wal)] {
         trials.push(Trial::test(format!("projects::{name}"), move || {
             let mut real = RealStage::open(&Target::Sqlite(journal))?;
@@ -173,6 +199,10 @@ fn main() {
             })
             .with_ignored_flag(missing),
         );
+        let name = format!("shapes::{}", server.name);
+        trials.extend(both(name, missing, (200, 20_000), move |count, _| {
+            shapes::compare(innodb(server, "")?, server.flavour.dialect(), seed(), count)
+        }));
         let name = format!("statements::{}", server.name);
         trials.extend(both(name, missing, (150, 15_000), move |count, deep| {
             statements::compare(innodb(server, "")?, &statements::MYSQL, seed(), count, deep)

@@ -18,8 +18,20 @@ impl Side {
         Ok(Side { stage, session })
     }
 
+    /// Begins anew, with what these statements make.
+    pub(crate) fn reset(&mut self, setup: &[String]) -> Result<(), Failed> {
+        self.stage.reset(setup)?;
+        self.session = self.stage.connect("a", None)?;
+        Ok(())
+    }
+
     /// The answer as a line; `None` if it is refused.
     pub(crate) fn ask(&mut self, sql: &str) -> Result<Option<String>, Failed> {
+        self.answer(sql).map(line_of)
+    }
+
+    /// The answer as it is.
+    pub(crate) fn answer(&mut self, sql: &str) -> Result<Result<Reply, DbError>, Failed> {
         let statement = Statement {
             sql: sql.into(),
             args: Vec::new(),
@@ -31,7 +43,7 @@ impl Side {
             return Err(format!("`{sql}` has no answer").into());
         }
         match completions.remove(0).answer {
-            Answer::Exec(answer) => Ok(line_of(answer)),
+            Answer::Exec(answer) => Ok(answer),
             Answer::Batch(_) => Err("a statement was answered as a script".into()),
         }
     }
