@@ -141,5 +141,5 @@ pub(super) fn mysql_reads_in_order(
         limit * all / matching.max(1)
     };
     // A sequence of equal keys touches no more pages than the table has.
-    250 * 1_000 * entries < read * repeated
+    250 * 1_000 * entries < read.saturating_mul(repeated)
 }
