@@ -79,6 +79,8 @@ pub struct Search {
     pub sees: Sees,
     /// It passes over what others have locked: the rows of the [`Trace::Skipped`] before it.
     pub skips: bool,
+    /// It has found a row.
+    pub finds: bool,
     /// Rows, each by one of its images, of which it has seen the newest version, whatever it sees of others.
     pub rechecked: Vec<Row>,
 }
@@ -111,8 +113,8 @@ pub enum Trace {
         /// The version that is there now.
         new: Option<Row>,
     },
-    /// A write is taken back without the end of its transaction: of this new version, or of the end of
-    /// this old one.
+    /// A write is taken back: of this new version, or of the end of this old one. Behind a rollback it need be
+    /// told only where others can read what is not committed.
     Undone {
         /// The table.
         table: u32,

@@ -81,7 +81,7 @@ impl InnoDb {
                     let schema = self.store.schema();
                     let is_taken = match table.temporary {
                         true => schema.temporary(session, name).is_some(),
-                        false => schema.table(name).is_some(),
+                        false => schema.relation_names().contains(name),
                     };
                     if is_taken {
                         return Err(exists(name));

@@ -107,7 +107,10 @@ impl InnoDb {
                 Ok(Reply::tag("DO"))
             }
             Control::Use(name) => self.change_database(session, &name.name),
-            Control::Analyze(names) => Ok(self.analyze(names)),
+            Control::Analyze(names) => {
+                self.commit_before(session)?;
+                Ok(self.analyze(names))
+            }
             Control::Flush(words, _)
                 if matches!(&words[..], [tables, with, read, lock]
                     if matches!(&**tables, "TABLES" | "TABLE")
@@ -122,6 +125,7 @@ impl InnoDb {
                         "TABLES" | "TABLE" | "STATUS" | "LOGS" | "PRIVILEGES"
                     ) =>
             {
+                self.commit_before(session)?;
                 Ok(Reply::tag("FLUSH"))
             }
             Control::Show(show) => {
@@ -175,6 +179,13 @@ impl InnoDb {
     pub(super) fn commit_implicitly(&mut self, session: SessionId) {
         self.end(session, true, false);
         self.store.world.trace.push(session, Trace::Implicit);
+    }
+
+    /// The same, once nobody keeps it from that (manual, "Statements That Cause an Implicit Commit").
+    pub(super) fn commit_before(&mut self, session: SessionId) -> Result<(), Halt> {
+        self.begin_commit(session)?;
+        self.commit_implicitly(session);
+        Ok(())
     }
 
     fn end(&mut self, session: SessionId, commits: bool, chain: bool) {
@@ -234,7 +245,10 @@ impl InnoDb {
                 row("status", "Operation failed".to_owned());
             }
         }
-        super::show::reply(&["Table", "Op", "Msg_type", "Msg_text"], rows)
+        Reply {
+            tag: "ANALYZE".into(),
+            ..super::show::reply(&["Table", "Op", "Msg_type", "Msg_text"], rows)
+        }
     }
 
     /// `USE`. One database has tables; the others have views of the server.
@@ -285,7 +299,7 @@ impl InnoDb {
         match changes {
             Some(changes) => self.store.rollback_to(session, changes),
             // InnoDB joined afterwards: its transaction ends, with its locks and its read view.
-            None => self.store.rollback(session),
+            None => self.store.leave(session),
         }
         Ok(())
     }
@@ -511,9 +525,9 @@ impl InnoDb {
         run: &mut Run,
     ) -> Result<Reply, Halt> {
         if !run.begun {
-            self.begin_commit(session)?;
+            self.commit_before(session)?;
             run.begun = true;
-            self.commit_implicitly(session);
+
             self.unlock_tables(session);
         }
         if locks.iter().any(|lock| lock.write) {
@@ -524,6 +538,9 @@ impl InnoDb {
         for lock in locks {
             let name = &lock.name.name.name;
             if self.store.schema().table(name).is_none() {
+                if locks.iter().any(|lock| lock.write) {
+                    self.store.release_metadata(session, true);
+                }
                 return Err(self.no_such_table(name).into());
             }
             *wanted.entry(Arc::clone(name)).or_default() |= lock.write;

@@ -43,8 +43,7 @@ impl InnoDb {
         );
         if !run.begun {
             if !temporary {
-                self.begin_commit(session)?;
-                self.commit_implicitly(session);
+                self.commit_before(session)?;
             }
             run.begun = true;
             self.check_may_change(session)?;

@@ -103,6 +103,11 @@ impl Store {
     /// Undoes everything and gives all locks back.
     pub fn rollback(&mut self, session: SessionId) {
         self.world.trace.push(session, Trace::RolledBack);
+        self.leave(session);
+    }
+
+    /// The same within InnoDB alone: the transaction of the session may go on.
+    pub fn leave(&mut self, session: SessionId) {
         self.undo_changes(session, 0, false);
         self.finish(session);
     }
@@ -152,7 +157,7 @@ impl Store {
         key: &Key,
         partial: bool,
     ) {
-        if partial && self.world.trace.wants_rows() {
+        if self.world.trace.wants_rows() {
             self.trace_undone(session, table, index, key);
         }
         if self

@@ -21,7 +21,7 @@ use super::shape::Shape;
 use super::store::Store;
 use super::views::{self, Reader};
 use super::write::Obstacle;
-use rowlock_engine::trace::Condition;
+use rowlock_engine::trace::{Condition, Trace};
 use rowlock_loose::catalog::{ConflictAction, Table, VirtualTable};
 use rowlock_loose::plan::Upsert;
 use rowlock_loose::program::Firing;
@@ -515,6 +515,11 @@ impl Storage for Handler<'_> {
             (0, Some((key, row))) => Inserted::Done(self.stored(width, key, &row)),
             (1, Some((key, row))) => Inserted::Replaced(self.stored(width, key, &row), count),
             (3, Some((key, row))) => {
+                let read = Trace::Read {
+                    table: table.id.0,
+                    row: Row::clone(&row),
+                };
+                self.store.world.trace.push(self.session, read);
                 Inserted::Conflict(count as usize, self.stored(width, key, &row))
             }
             _ => Inserted::Skipped,

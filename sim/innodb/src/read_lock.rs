@@ -58,9 +58,8 @@ impl InnoDb {
             return Err(errors::mysql(1192, "HY000", message).into());
         }
         if !run.begun {
-            self.begin_commit(session)?;
+            self.commit_before(session)?;
             run.begun = true;
-            self.commit_implicitly(session);
         }
         self.take(session, GLOBAL, MetaMode::SharedReadOnly, true)?;
         self.store.world.footprint.read(name::WAITS);

@@ -328,7 +328,12 @@ impl InnoDb {
         if let ast::Statement::Control(control) = &parsed.tree.tree {
             return self.control(session, control, parsed, args, run);
         }
-        let planned = self.planned(session, parsed, args, run.locals.as_deref())?;
+        let planned = self.planned(session, parsed, args, run.locals.as_deref());
+        if planned.is_err() && parsed.tree.tree.commits() {
+            // The commit comes before any name is looked up.
+            self.commit_before(session)?;
+        }
+        let planned = planned?;
         run.uses_tables = planned.uses_tables;
         if !run.resumed && !planned.plan.warnings.is_empty() {
             run.warnings.extend(planned.plan.warnings.iter().cloned());

@@ -121,6 +121,7 @@ impl Handler<'_> {
                 }),
                 sees,
                 skips: plan.busy == OnBusy::Skip,
+                finds: !read.is_empty(),
                 rechecked: Vec::new(),
             };
             self.store
@@ -150,7 +151,7 @@ impl Store {
         let Some(record) = self.records(plan.shape.clustered().id).get(key) else {
             return;
         };
-        let mut versions = std::iter::once(&record.newest).chain(&record.older);
+        let mut versions = record.committed().into_iter().chain(Some(&record.newest));
         if let Some(version) = versions.find(|version| !version.deleted) {
             let (table, row) = (plan.shape.table.id.0, Row::clone(&version.row));
             self.world

@@ -319,7 +319,8 @@ impl catalog::Catalog for Schema {
 
     fn creation_schema(&self) -> Option<Arc<str>> {
         self.along(None, |schema| {
-            self.has_schema(schema).then(|| schema.into())
+            // The temporary one leads the path only for what is looked up.
+            (self.has_schema(schema) && !schema.starts_with(TEMPORARY)).then(|| schema.into())
         })
     }
 

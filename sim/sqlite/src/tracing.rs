@@ -28,6 +28,7 @@ impl Tracing {
             condition,
             sees: Sees::Upto(self.snapshot),
             skips: false,
+            finds: !read.is_empty(),
             rechecked: Vec::new(),
         }));
     }

@@ -865,7 +865,8 @@ impl<D: Database> Run<D> {
                 .monitors
                 .iter()
                 .any(|monitor| monitor.judges_ends())
-            || self.world.serial.is_some();
+            || self.world.serial.is_some()
+            || (self.world.no_leak && self.world.db.pool_size() > 0);
         if ends == 0 && asks_about_ends {
             return Some(NO_END.to_owned());
         }

@@ -248,7 +248,29 @@ impl State {
             event: self.events - 1,
         };
         let at = self.open(line);
+        if scan.everything {
+            self.read_uncommitted(at, &scan);
+        }
         self.transactions[at].scans.push(scan);
+    }
+
+    /// A version that is not committed is read by a search from which it hides its row.
+    fn read_uncommitted(&mut self, at: usize, scan: &Scan) {
+        let learn = |version: &Version| scan.condition.learn(version.row.as_ref()?);
+        for (number, chain) in self.chains.iter().enumerate() {
+            if chain.table == scan.table
+                && let Some(newest) = chain.versions.iter().rposition(|v| !v.undone)
+                && learn(&chain.versions[newest])
+                    != chain
+                        .versions
+                        .iter()
+                        .rfind(|v| self.is_kept(v))
+                        .and_then(learn)
+            {
+                let reads = &mut self.transactions[at].reads;
+                reads.entry((number, newest)).or_insert(scan.event);
+            }
+        }
     }
 
     /// Whether a transaction is over now.

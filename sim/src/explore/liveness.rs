@@ -7,7 +7,7 @@
 //!
 //! Reductions are off: those of this explorer keep ends and violations, not loops.
 
-use rowlock_model::schedule::Choice;
+use rowlock_model::schedule::{Choice, SessionId};
 use rowlock_model::{ErrorClass, Guarantee};
 use rustc_hash::FxHashMap;
 
@@ -166,10 +166,7 @@ impl<'a, D: Database> Graph<'a, D> {
                 _ => false,
             });
             let changes = self.world.db.committed_version() != before;
-            let has = |is: fn(&Trace) -> bool| self.world.traces.iter().any(|(_, trace)| is(trace));
-            let finds = has(|trace| matches!(trace, Trace::Search(search) if search.skips))
-                && has(|trace| matches!(trace, Trace::Read { .. }));
-            let skipped = !finds && has(|trace| matches!(trace, Trace::Skipped { .. }));
+            let (finds, skipped) = skipping(&self.world.traces);
             let process = self.world.process_of(choice);
             let key = Key::from(self.world.fingerprint());
             let known = self.numbers.get(&key).copied();
@@ -350,4 +347,20 @@ impl<'a, D: Database> Graph<'a, D> {
             matters,
         ))
     }
+}
+
+/// Whether `SKIP LOCKED` has found a row in a step, and whether it has not but has passed over one that it asks for.
+fn skipping(traces: &[(SessionId, Trace)]) -> (bool, bool) {
+    let searches = traces.iter().filter_map(|(_, trace)| match trace {
+        Trace::Search(search) if search.skips => Some(search),
+        _ => None,
+    });
+    let finds = searches.clone().any(|search| search.finds);
+    let misses = traces.iter().any(|(_, trace)| match trace {
+        Trace::Skipped { table, row } => searches
+            .clone()
+            .any(|s| s.table == *table && s.condition.learn(row).is_some()),
+        _ => false,
+    });
+    (finds, misses && !finds)
 }

@@ -304,7 +304,8 @@ fn not_modelled(what: &str) -> Flaw {
     Flaw::not_modelled(format!("the guarantee `{NAME}` with {what}"))
 }
 
-const INEXACT: &str = "a script or a chain of transactions that others come between";
+const INEXACT: &str =
+    "a script or a chain of transactions, in a run that has no serial order if they stay together";
 
 impl<D: Database> World<D> {
     /// Keeps the logs of committed transactions from now on. The processes have not begun yet.
@@ -327,7 +328,7 @@ impl<D: Database> World<D> {
             return Ok(());
         };
         let mut answered = serial.answered.take();
-        let extended = (0..serial.lines.len()).try_for_each(|at| {
+        let extended = (0..self.lines.len()).try_for_each(|at| {
             let mut open = serial.line(at);
             self.log_traces(&mut serial, at, &mut open)?;
             if let Some((_, answer)) = answered.take_if(|(line, _)| *line == at) {

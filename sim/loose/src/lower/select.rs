@@ -6,6 +6,7 @@ use rowlock_model::{DbError, Dialect};
 
 use super::aggregate::sort_key;
 use super::conditions;
+use super::from::conjunct;
 use super::group::Regroup;
 use super::query::plain_query;
 use super::rules::{self, Typed};
@@ -16,8 +17,8 @@ use crate::errors;
 use crate::expr::{Expr, Unary, WindowKind};
 use crate::plan::TableUse;
 use crate::query::{
-    Body, Grouping, KeyCondition, KeyOp, OutputColumn, Query, RangeKind, Select, SortBy, SortKey,
-    Source,
+    Body, Conjunct, Grouping, KeyCondition, KeyOp, OutputColumn, Query, RangeKind, Select, SortBy,
+    SortKey, Source,
 };
 use crate::walk;
 
@@ -94,7 +95,7 @@ impl Lowering<'_> {
 
     fn finish_select(
         &mut self,
-        parts: SelectParts,
+        mut parts: SelectParts,
         select: &ast::Select,
         columns: Vec<OutputColumn>,
         sort: Vec<SortKey>,
@@ -110,6 +111,13 @@ impl Lowering<'_> {
         conditions::fill(&mut source);
         check_databases(&source)?;
         let explicit = !select.group.is_empty();
+        if !explicit && level.aggregates.is_empty() && self.dialect != Dialect::Sqlite {
+            // Without groups `HAVING` asks of each row, and chooses no index.
+            let having = parts.having.take();
+            source
+                .filter
+                .extend(having.map(|having| conjunct(having.expr)));
+        }
         let grouped = explicit || !level.aggregates.is_empty() || parts.having.is_some();
         let mut targets: Vec<Expr> = parts.targets.iter().map(|t| t.expr.clone()).collect();
         let mut windows = level.windows;
@@ -457,7 +465,7 @@ impl Lowering<'_> {
 /// The pieces of a select before grouping is resolved.
 struct SelectParts {
     from: Option<crate::query::From>,
-    filter: Vec<crate::query::Conjunct>,
+    filter: Vec<Conjunct>,
     keys: Vec<(Expr, crate::expr::Comparison)>,
     having: Option<Typed>,
     targets: Vec<Typed>,

@@ -71,6 +71,7 @@ impl Exec<'_> {
                             continue;
                         }
                         self.must_see(existing)?;
+                        self.trace_conflict(existing);
                         let bound = [
                             self.bind_of(leaf, existing),
                             Bound::computed(leaf.ancestors_row(row)),

@@ -133,6 +133,7 @@ impl Exec<'_> {
         cut: Option<&Cut>,
         around: Around<'_>,
     ) {
+        let finds = !block.reads.is_empty();
         let read = |Met { table, row, .. }| Trace::Read { table, row };
         let skipped = |Met { table, row, .. }| Trace::Skipped { table, row };
         let mut traces: Vec<Trace> = block.reads.into_iter().map(read).collect();
@@ -148,6 +149,7 @@ impl Exec<'_> {
                     condition,
                     sees: Sees::Upto(self.snapshot.csn),
                     skips,
+                    finds,
                     rechecked: rechecked.map(|met| Row::clone(&met.row)).collect(),
                 }));
             }
@@ -155,6 +157,15 @@ impl Exec<'_> {
         for trace in traces {
             self.store.world.trace.push(self.session, trace);
         }
+    }
+
+    /// `ON CONFLICT` has met a row.
+    pub(super) fn trace_conflict(&mut self, existing: VersionId) {
+        let Met { table, row, .. } = self.store.met(0, existing);
+        self.store
+            .world
+            .trace
+            .push(self.session, Trace::Read { table, row });
     }
 
     /// Notes something in the block of a source, if that is traced.

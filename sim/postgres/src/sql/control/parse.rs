@@ -234,7 +234,7 @@ fn set(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     if tokens.eat_word("CONSTRAINTS") {
         return set_constraints(tokens);
     }
-    if tokens.eat_word("TRANSACTION") {
+    if tokens.eat_word("TRANSACTION") || tokens.eat_words(&["SESSION", "TRANSACTION"]) {
         return set_transaction(tokens).map(Control::SetTransaction);
     }
     if tokens.eat_words(&["SESSION", "CHARACTERISTICS", "AS", "TRANSACTION"]) {
