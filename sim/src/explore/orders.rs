@@ -61,7 +61,6 @@ pub(super) type Logged = (Transaction, Vec<Step>);
 
 /// The search for a serial order.
 pub(super) struct Orders<'a, D> {
-    pub(super) sessions: Vec<Vec<SessionId>>,
     pub(super) logs: &'a [Vec<Logged>],
     pub(super) requests: &'a [Request],
     pub(super) answers: &'a [Answer],
@@ -86,7 +85,7 @@ impl<D: Database> Orders<'_, D> {
         let is_answered = order.all(|process| {
             left[process]
                 .next()
-                .is_some_and(|transaction| self.run(process, transaction).is_none())
+                .is_some_and(|transaction| self.run(transaction).is_none())
         });
         let fits = is_answered && contents(self.db)? == self.rows;
         self.db.undo_to(mark);
@@ -120,7 +119,7 @@ impl<D: Database> Orders<'_, D> {
             };
             let mark = self.db.mark();
             self.order.push(process);
-            let different = self.run(process, transaction);
+            let different = self.run(transaction);
             let found = match different {
                 None => {
                     done[process] += 1;
@@ -146,8 +145,8 @@ impl<D: Database> Orders<'_, D> {
     }
 
     /// Runs a transaction; says what is answered differently.
-    fn run(&mut self, process: usize, (transaction, steps): &Logged) -> Option<String> {
-        let session = self.sessions[process][usize::from(transaction.local)];
+    fn run(&mut self, (transaction, steps): &Logged) -> Option<String> {
+        let session = transaction.session;
         for step in steps {
             self.db.repeat(session, step.chance);
             self.db.set_now_micros(step.start_micros);

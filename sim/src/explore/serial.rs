@@ -29,7 +29,7 @@ use rustc_hash::FxHashMap;
 
 use super::hash::mix;
 use super::orders::{Logged, Orders, contents};
-use super::world::{Flaw, Line, World, open_session};
+use super::world::{Flaw, World, open_session};
 use crate::database::{Answer, Database, Progress, Request};
 use crate::trace::{Chance, Detail, Trace};
 use crate::world::Digest;
@@ -54,8 +54,7 @@ pub(super) struct Step {
 /// What a session has done that nobody comes between in a serial run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Transaction {
-    /// The session, by its number in its process.
-    pub(super) local: u16,
+    pub(super) session: SessionId,
     steps: LogId,
     /// It is more than one transaction, or a part of it is missing.
     is_inexact: bool,
@@ -258,20 +257,6 @@ impl<D> Serial<D> {
         );
     }
 
-    /// The log of a session goes into that of its process.
-    fn commit(&mut self, line: Line, open: &mut Open, closes: bool) {
-        let process = usize::from(line.process);
-        let transaction = Transaction {
-            local: line.local,
-            steps: std::mem::take(&mut open.log),
-            is_inexact: std::mem::take(&mut open.ends).is_inexact,
-            closes,
-        };
-        let before = self.processes[process];
-        let after = self.transactions.number((before, transaction)) + 1;
-        self.set_process(process, after);
-    }
-
     /// The things of a list in the order in which they came, given the number of the last one.
     fn in_order<T: Copy>(list: &[(LogId, T)], mut last: LogId) -> Vec<T> {
         let mut found = Vec::new();
@@ -359,7 +344,7 @@ impl<D: Database> World<D> {
                 Trace::Committed(_) => open.ends.add(true),
                 Trace::RolledBack => open.ends.add(false),
                 Trace::Implicit if std::mem::take(&mut is_ahead) && open.log != 0 => {
-                    serial.commit(self.lines[at], open, false);
+                    self.log_commit(serial, at, open, false);
                 }
                 Trace::Prepared(_) => return Err(not_modelled("PREPARE TRANSACTION")),
                 Trace::Began(micros) => open.start_micros = *micros,
@@ -395,7 +380,7 @@ impl<D: Database> World<D> {
             return;
         }
         if open.ends.committed || !is_undone {
-            serial.commit(self.lines[at], open, false);
+            self.log_commit(serial, at, open, false);
         }
         *open = Open {
             keeps_locks: match is_there {
@@ -406,15 +391,29 @@ impl<D: Database> World<D> {
         };
     }
 
+    /// The log of a session goes into that of its process.
+    fn log_commit(&self, serial: &mut Serial<D>, at: usize, open: &mut Open, closes: bool) {
+        let process = usize::from(self.lines[at].process);
+        let transaction = Transaction {
+            session: self.server_id(at),
+            steps: std::mem::take(&mut open.log),
+            is_inexact: std::mem::take(&mut open.ends).is_inexact,
+            closes,
+        };
+        let before = serial.processes[process];
+        let after = serial.transactions.number((before, transaction)) + 1;
+        serial.set_process(process, after);
+    }
+
     /// A session is gone: with it goes what it has not committed, and its locks.
     fn log_end(&self, serial: &mut Serial<D>, at: usize, mut open: Open) -> Result<(), Flaw> {
         if open.ends.committed && open.flight != 0 {
             return Err(not_modelled(INEXACT));
         }
         if open.ends.committed {
-            serial.commit(self.lines[at], &mut open, true);
+            self.log_commit(serial, at, &mut open, true);
         } else if open.keeps_locks {
-            serial.commit(self.lines[at], &mut Open::default(), true);
+            self.log_commit(serial, at, &mut Open::default(), true);
         }
         Ok(())
     }
@@ -458,8 +457,13 @@ impl<D: Database> World<D> {
         let logs: Vec<Vec<Logged>> = logs.collect();
         let count = logs.iter().flatten().filter(|(t, _)| t.steps != 0).count();
         let mark = serial.start.mark();
+        // Sessions that were opened on the way get the same numbers in the copy.
+        let first: usize = self.actors.iter().map(|actor| actor.sessions).sum();
+        for line in &self.lines[first..] {
+            let actor = &self.actors[usize::from(line.process)];
+            open_session(&mut serial.start, actor, line.local)?;
+        }
         let mut orders = Orders {
-            sessions: self.sessions_of(serial)?,
             logs: &logs,
             requests: &serial.requests.list,
             answers: &serial.answers.list,
@@ -484,19 +488,6 @@ impl<D: Database> World<D> {
         let detail = (!found).then(|| self.explain(count, answered, last));
         serial.judged.insert(key, detail.clone());
         Ok(detail)
-    }
-
-    /// Of each process, its sessions. Those that were opened on the way are opened in the copy, in the same order.
-    fn sessions_of(&self, serial: &mut Serial<D>) -> Result<Vec<Vec<SessionId>>, Flaw> {
-        let mut sessions = vec![Vec::new(); self.actors.len()];
-        for (at, line) in self.lines.iter().enumerate() {
-            let actor = &self.actors[usize::from(line.process)];
-            if usize::from(line.local) >= actor.sessions {
-                open_session(&mut serial.start, actor, line.local)?;
-            }
-            sessions[usize::from(line.process)].push(self.server_id(at));
-        }
-        Ok(sessions)
     }
 
     fn explain(
