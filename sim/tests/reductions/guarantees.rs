@@ -57,7 +57,8 @@ const WRITES: &[&str] = &[
     "INSERT INTO $t SELECT $n, $k, 0 WHERE NOT EXISTS (SELECT 1 FROM $u WHERE v = 2)",
     "DELETE FROM $t WHERE id = $i",
     "DELETE FROM $t WHERE v = $k",
-    "SAVEPOINT s; DELETE FROM $t WHERE id = $i; ROLLBACK TO s",
+    // Not first in its transaction: InnoDB would give back the locks of what was read, also at SERIALIZABLE.
+    "SELECT w FROM $u WHERE id = 1; SAVEPOINT s; DELETE FROM $t WHERE id = $i; ROLLBACK TO s",
 ];
 
 /// Sessions of one transaction each.
