@@ -295,8 +295,11 @@ impl Store {
         let kept = record.versions().position(old);
         let surplus = kept.is_some_and(|kept| kept < record.older.len());
         let ghost = kept == Some(0) && record.newest.deleted;
-        let clean = record.older.is_empty() && !record.newest.deleted;
         let committed = |v: &Version| matches!(v.writer, Writer::Committed(_));
+        // What is not committed does not count: its writer brings the record here again.
+        let mut settled = record.versions().filter(|v| committed(v));
+        let clean = settled.next().is_none_or(|v| !v.deleted) && settled.next().is_none();
+        drop(settled);
         let current = kept.is_some() && kept == record.versions().position(committed);
         if let Some(kept) = kept.filter(|_| surplus) {
             self.record_mut(index.id, key, false).older.truncate(kept);
