@@ -171,6 +171,11 @@ pub enum Memory {
     Careless,
 }
 
+/// What [`Database::query`] gives while somebody has locked what it reads.
+pub fn locked_out() -> DbError {
+    DbError::unsupported("a property's query that waits for a lock", None)
+}
+
 /// One simulated database server. Sessions are numbered from 0 in the order of [`connect`](Self::connect).
 pub trait Database: Clone {
     /// Whether a search looks up what this server did before in an equal state, instead of asking it again.
@@ -354,7 +359,7 @@ pub trait Database: Clone {
     /// Runs a query on the committed state as of now, outside every session. For properties.
     ///
     /// # Errors
-    /// What the server would answer.
+    /// What the server would answer; [`locked_out`] if it would wait.
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         // A session of its own that leaves no trace.
         let mark = self.mark();
@@ -364,8 +369,12 @@ pub trait Database: Clone {
         match progress {
             Progress::Done(Answer::Exec(result)) => Ok(result?.rows.to_vec()),
             Progress::Done(Answer::Batch(_)) => unreachable!("a statement was sent"),
-            Progress::Waits | Progress::Pauses => Err(DbError::unsupported(
-                "a property's query that waits for a lock",
+            Progress::Waits => {
+                crate::uncommitted::see();
+                Err(locked_out())
+            }
+            Progress::Pauses => Err(DbError::unsupported(
+                "a property's query that others can come between",
                 None,
             )),
         }

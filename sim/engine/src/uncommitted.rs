@@ -23,3 +23,11 @@ pub fn watch<T>(ask: impl FnOnce() -> T) -> (T, bool) {
     SEEN.set(false);
     (ask(), SEEN.get())
 }
+
+/// Does something that is no part of what is being asked.
+pub fn aside<T>(work: impl FnOnce() -> T) -> T {
+    let seen = SEEN.get();
+    let done = work();
+    SEEN.set(seen);
+    done
+}

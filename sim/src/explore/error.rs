@@ -38,6 +38,12 @@ pub enum ExploreError {
         /// What the server said.
         error: rowlock_model::DbError,
     },
+    /// Something is not modelled, and what was asked for has no verdict that could say so: a survey.
+    #[error("unsupported: {0}")]
+    Unsupported(rowlock_model::verdict::Unsupported),
+    /// There is nothing to survey: this is the verdict before the first step.
+    #[error("before the first step: {0}")]
+    Start(String),
     /// A schedule does not fit the model.
     #[error("event {number} of the schedule, {event}, is not possible here; possible: {possible}")]
     Schedule {

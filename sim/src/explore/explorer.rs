@@ -338,12 +338,19 @@ impl<D: Database> Explorer<D> {
         }
     }
 
+    /// As [`start`](Self::start), for whoever cannot answer with a verdict. To have seen nothing must not look
+    /// like having found nothing.
+    pub(super) fn start_without_verdict(self) -> Result<Run<D>, ExploreError> {
+        self.start()?.map_err(|over| match over.verdict {
+            Verdict::Unsupported(what) => ExploreError::Unsupported(*what),
+            other => ExploreError::Start(other.to_string()),
+        })
+    }
+
     fn survey_all(self) -> Result<Survey, ExploreError> {
         let (limits, reductions, broken) = (self.limits.clone(), self.reductions, self.broken);
         let shuffled = self.shuffled;
-        let Ok(mut run) = self.start()? else {
-            return Ok(Survey::default());
-        };
+        let mut run = self.start_without_verdict()?;
         // Ends are compared without the order of rows and the time, if nobody sees them.
         run.world.db.set_row_order(Matters::Watched);
         run.world.db.set_clock(Matters::Watched);
@@ -354,6 +361,9 @@ impl<D: Database> Explorer<D> {
         let until = Until::Everything;
         let search = Search::new(&mut run.world, &mut run.checks, &limits, until, reducer);
         let found = search.run(&mut |_| ControlFlow::Continue(()))?;
+        if let Some(what) = found.unsupported {
+            return Err(ExploreError::Unsupported(what));
+        }
         let mut survey = found.survey.unwrap_or_default();
         survey.states = found.states;
         survey.transitions = found.transitions;
@@ -371,9 +381,7 @@ impl<D: Database> Explorer<D> {
     /// # Errors
     /// See [`run`](Self::run).
     pub fn enumerate(self, transitions_max: u64) -> Result<Option<Survey>, ExploreError> {
-        let Ok(mut run) = self.start()? else {
-            return Ok(Some(Survey::default()));
-        };
+        let mut run = self.start_without_verdict()?;
         run.world.db.set_row_order(Matters::Watched);
         run.world.db.set_clock(Matters::Watched);
         let enumeration = Enumeration {
@@ -416,9 +424,7 @@ impl<D: Database> Explorer<D> {
         states_max: usize,
         compares_states: bool,
     ) -> Result<Option<Dependence>, ExploreError> {
-        let Ok(mut run) = self.start()? else {
-            return Ok(None);
-        };
+        let mut run = self.start_without_verdict()?;
         run.world.db.set_row_order(Matters::Watched);
         let commuting = Commuting {
             world: &mut run.world,
@@ -436,9 +442,7 @@ impl<D: Database> Explorer<D> {
     /// The exploration cannot be carried out; see [`ExploreError`].
     pub fn confused_states(self, states_max: usize) -> Result<Option<Confusion>, ExploreError> {
         let broken = self.broken;
-        let Ok(mut run) = self.start()? else {
-            return Ok(None);
-        };
+        let mut run = self.start_without_verdict()?;
         run.world.db.set_row_order(Matters::Watched);
         run.world.db.set_clock(broken.clock());
         let confusing = Confusing {

@@ -8,6 +8,7 @@
 //! Reductions are off: those of this explorer keep ends and violations, not loops.
 
 use rowlock_model::schedule::{Choice, SessionId};
+use rowlock_model::verdict::Unsupported;
 use rowlock_model::{ErrorClass, Guarantee};
 use rustc_hash::FxHashMap;
 
@@ -59,6 +60,8 @@ pub(crate) enum Liveness {
     Live,
     /// No run without a fault comes to its end, but with more time one might.
     Cut,
+    /// Some run needs what is not modelled.
+    Unsupported(Unsupported),
     /// A limit was hit; which one.
     Stopped(String),
     /// Something is: the property, what was seen, a way to the place, and which of its events make
@@ -114,8 +117,10 @@ impl<'a, D: Database> Graph<'a, D> {
             Ok(None) => {}
             Ok(Some(limit)) => return Ok(Liveness::Stopped(limit)),
             Err(Flaw::Error(error)) => return Err(error),
-            // What is violated or not modelled was found before this question is asked.
-            Err(_) => return Ok(Liveness::Live),
+            Err(Flaw::Unsupported(what)) => return Ok(Liveness::Unsupported(what)),
+            Err(Flaw::Violation { property, .. }) => {
+                unreachable!("the search before this one has missed a violation of `{property}`")
+            }
         }
         if wanted.contains(&Guarantee::CanFinish)
             && let Some(found) = self.trap()

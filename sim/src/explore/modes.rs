@@ -111,9 +111,7 @@ impl<D: Database> Explorer<D> {
             broken: self.broken,
             shuffled: self.shuffled,
         };
-        let Ok(mut run) = self.start()? else {
-            return Ok(Some(Survey::default()));
-        };
+        let mut run = self.start_without_verdict()?;
         run.world.db.set_row_order(Matters::Watched);
         run.world.db.set_clock(Matters::Watched);
         if tested.shuffled.is_some() {
@@ -133,10 +131,7 @@ impl<D: Database> Explorer<D> {
         let traces = Traces::new(&mut run.world, &mut run.checks, until, tested);
         let runs = traces.run(&mut |_| ControlFlow::Continue(()))?;
         if let Some(what) = runs.unsupported {
-            return Err(ExploreError::Actor {
-                process: String::new(),
-                detail: what.to_string(),
-            });
+            return Err(ExploreError::Unsupported(what));
         }
         Ok(runs.stopped.is_none().then_some(runs.survey))
     }
@@ -288,6 +283,7 @@ impl<D: Database> Run<D> {
         Ok(match graph.run(&wanted, progress)? {
             Liveness::Live => None,
             Liveness::Cut => Some(Verdict::Vacuous(NO_END.to_owned())),
+            Liveness::Unsupported(what) => Some(Verdict::Unsupported(Box::new(what))),
             Liveness::Stopped(limit) => Some(Verdict::Incomplete(limit)),
             Liveness::Violated(guarantee, detail, path, matters) => {
                 let replayed = self.world.replay(&mut self.checks, &path)?;

@@ -140,10 +140,7 @@ impl<D: Database> Enumeration<'_, D> {
             Ok(true) => Ok(Some(self.survey)),
             Ok(false) => Ok(None),
             Err(Flaw::Error(error)) => Err(error),
-            Err(Flaw::Unsupported(what)) => Err(ExploreError::Actor {
-                process: String::new(),
-                detail: what.to_string(),
-            }),
+            Err(Flaw::Unsupported(what)) => Err(ExploreError::Unsupported(what)),
             Err(Flaw::Violation { .. }) => unreachable!("violations are noted"),
         }
     }

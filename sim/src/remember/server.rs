@@ -3,6 +3,7 @@
 use std::collections::hash_map::Entry;
 use std::rc::Rc;
 
+use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 use rustc_hash::FxHashMap;
@@ -211,7 +212,7 @@ impl<D: Database> Server<D> {
             let taken = &mut self.path[self.done];
             taken.mark = self.db.mark();
             let edge = &self.known.edges[taken.edge as usize];
-            let outcome = carry_out(&mut self.db, &edge.act);
+            let outcome = uncommitted::aside(|| carry_out(&mut self.db, &edge.act));
             debug_assert!(
                 self.memory == Memory::Careless
                     || same(&outcome, &edge.outcome, &self.known.answers),

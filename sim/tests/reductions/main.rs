@@ -23,7 +23,8 @@ use rowlock_sim::engine::innodb::InnoDb;
 use rowlock_sim::engine::postgres::Postgres;
 use rowlock_sim::engine::sqlite::Sqlite;
 use rowlock_sim::explore::{
-    Broken, Control, Explorer, Inspect, Monitor, Reductions, Remark, Seen, Survey, What, Worker,
+    Broken, Control, ExploreError, Explorer, Inspect, Monitor, Reductions, Remark, Seen, Survey,
+    What, Worker,
 };
 use rowlock_sim::toy::{self, Toy};
 
@@ -108,7 +109,11 @@ trait Subject: std::fmt::Debug {
     /// Why it cannot be explored.
     fn survey(&self, reductions: Reductions, broken: Broken) -> Result<Survey, String> {
         let explorer = self.explorer().reductions(reductions).broken(broken);
-        let survey = explorer.survey().map_err(|error| error.to_string())?;
+        let survey = explorer.survey().map_err(|error| {
+            // Programs are tried without reductions first, and put aside if they need what is not modelled.
+            assert_eq!(reductions, Reductions::NONE, "{error}");
+            error.to_string()
+        })?;
         match survey.violated.keys().find(|name| name.starts_with(LIMIT)) {
             Some(limit) => Err(limit.clone()),
             None => Ok(survey),
@@ -276,7 +281,7 @@ fn check<S: Strategy>(
     let mut runner = TestRunner::new_with_rng(config, rng);
     let result = runner.run(strategy, |program| {
         check(&program).map_err(|why| {
-            match why.contains("not modelled") || why.starts_with(LIMIT) {
+            match why.starts_with("unsupported: ") || why.starts_with(LIMIT) {
                 // Some order of the program's statements needs what the engine refuses, or there are too many
                 // states to see all; the next program.
                 true => TestCaseError::reject(why),
@@ -285,7 +290,8 @@ fn check<S: Strategy>(
         })
     });
     match result {
-        Ok(()) => {}
+        // With `--nocapture`: how many programs were put aside, and why.
+        Ok(()) => println!("{runner}"),
         Err(TestError::Fail(why, program)) => panic!("{why}\n{program:#?}"),
         Err(TestError::Abort(why)) => panic!("{why}"),
     }
@@ -1020,5 +1026,22 @@ fn workers_that_claim_lose_nothing() {
                 println!("{what}: {} {}", some.states, some.transitions);
             }
         }
+    }
+}
+
+/// A survey that is cut short must not look like one that has found nothing.
+#[test]
+fn a_survey_says_what_is_not_modelled() {
+    const REFUSED: &str = "CREATE PUBLICATION p";
+    let asks = |mut worker: Worker| async move {
+        let _ = worker.session().exec(REFUSED, &[]).await;
+    };
+    let new = || Explorer::new(Postgres::default());
+    for explorer in [new().process("a", asks), new().setup(REFUSED)] {
+        let survey = explorer.survey();
+        assert!(
+            matches!(survey, Err(ExploreError::Unsupported(_))),
+            "{survey:?}"
+        );
     }
 }
