@@ -95,6 +95,8 @@ pub(crate) fn tag_of(sql: &str, dialect: Dialect) -> Arc<str> {
                 None => verb.as_str().into(),
             }
         }
+        "LOCK" | "UNLOCK" => format!("{verb} TABLES").into(),
+        "TRUNCATE" | "RENAME" => format!("{verb} TABLE").into(),
         "WITH" => verb_after_with(sql, dialect).into(),
         "VALUES" => "SELECT".into(),
         verb => verb.into(),

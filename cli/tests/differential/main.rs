@@ -3,6 +3,7 @@
 //! * `expressions`: types, values and error codes of expressions over columns of many types;
 //! * `statements`: results of queries and writes of one session;
 //! * `shapes`: rows of joins, sub-selects and writes of many shapes, on PostgreSQL too;
+//! * `migrations`: not random, but each change of the schema beside each kind of lock (a sample; `deep` has all);
 //! * `programs`: a few sessions on one SQLite file, every reply and who is busy;
 //! * `projects`: not random, but the SQL of queues, locks and schedulers that people use.
 //!
@@ -15,6 +16,7 @@
 
 mod expressions;
 mod grammar;
+mod migrations;
 mod pair;
 mod programs;
 mod projects;
@@ -132,6 +134,19 @@ fn both(
     ]
 }
 
+fn migration_tests(
+    name: &str,
+    missing: bool,
+    pair: impl Fn() -> Result<Pair, Failed> + Clone + Send + 'static,
+) -> [Trial; 2] {
+    both(
+        format!("migrations::{name}"),
+        missing,
+        (7, 1),
+        move |every, _| migrations::compare(pair()?, seed(), every),
+    )
+}
+
 fn main() {
     let arguments = Arguments::from_args();
     let found = installed();
@@ -152,9 +167,12 @@ fn main() {
         (200, 20_000),
         |count, deep| statements::compare(sqlite("")?, &statements::SQLITE, seed(), count, deep),
     ));
+    let no_postgres = !required && !found.iter().any(|there| there.dialect == Dialect::Postgres);
+    trials.extend(migration_tests("postgres", no_postgres, postgres));
+    trials.extend(migration_tests("sqlite", false, || sqlite("")));
     trials.extend(both(
         "shapes::postgres".to_owned(),
-        !required && !found.iter().any(|there| there.dialect == Dialect::Postgres),
+        no_postgres,
         (1_000, 100_000),
         |count, _| shapes::compare(postgres()?, Dialect::Postgres, seed(), count),
     ));
@@ -183,6 +201,9 @@ fn main() {
                 && server.version.is_none_or(|v| there.version.contains(v))
         });
         let missing = !is_there && (!required || server.name == "mariadb_11_8");
+        trials.extend(migration_tests(server.name, missing, move || {
+            innodb(server, "")
+        }));
         let name = format!("expressions::{}", server.name);
         trials.extend(both(name, missing, (300, 30_000), move |count, deep| {
             let pair = innodb(server, server.grammar.setup)?;

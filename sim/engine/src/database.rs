@@ -10,6 +10,7 @@ use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{Batch, DbError, Dialect, Isolation, Reply, Row, Value};
 
 use crate::trace::{Chance, Tracer};
+use crate::uncommitted;
 pub use crate::world::Renaming;
 
 /// A position in the undo log of a [`Database`].
@@ -169,11 +170,6 @@ pub enum Memory {
     On,
     /// It does not look at the state. Wrong, for tests that must then fail.
     Careless,
-}
-
-/// What [`Database::query`] gives while somebody has locked what it reads.
-pub fn locked_out() -> DbError {
-    DbError::unsupported("a property's query that waits for a lock", None)
 }
 
 /// One simulated database server. Sessions are numbered from 0 in the order of [`connect`](Self::connect).
@@ -358,23 +354,46 @@ pub trait Database: Clone {
 
     /// Runs a query on the committed state as of now, outside every session. For properties.
     ///
+    /// A lock on a table does not keep it out: it is asked as if whoever is in the way were gone, which changes
+    /// nothing that is committed.
+    ///
     /// # Errors
-    /// What the server would answer; [`locked_out`] if it would wait.
+    /// What the server would answer; `unsupported` if it waits and looks at more than what is committed.
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        // A session of its own that leaves no trace.
         let mark = self.mark();
-        let session = self.connect(None);
-        let progress = self.submit(session, &Request::Exec(query, args.into()));
+        let mut ended = Vec::new();
+        let progress = loop {
+            // A session of its own that leaves no trace.
+            let before = self.mark();
+            let session = self.connect(None);
+            let request = Request::Exec(query, args.into());
+            let (progress, sees_more) = uncommitted::watch(|| self.submit(session, &request));
+            if sees_more && !ended.is_empty() {
+                break Progress::Waits;
+            }
+            if sees_more || progress != Progress::Waits {
+                break progress;
+            }
+            let own = self
+                .waits()
+                .into_iter()
+                .filter(|wait| wait.session == session);
+            let Some(blocker) = own
+                .flat_map(|wait| wait.blockers)
+                .find(|b| !ended.contains(b))
+            else {
+                break progress;
+            };
+            self.undo_to(before);
+            self.terminate(blocker);
+            ended.push(blocker);
+        };
         self.undo_to(mark);
         match progress {
             Progress::Done(Answer::Exec(result)) => Ok(result?.rows.to_vec()),
             Progress::Done(Answer::Batch(_)) => unreachable!("a statement was sent"),
-            Progress::Waits => {
-                crate::uncommitted::see();
-                Err(locked_out())
-            }
-            Progress::Pauses => Err(DbError::unsupported(
-                "a property's query that others can come between",
+            Progress::Waits | Progress::Pauses => Err(DbError::unsupported(
+                "a property's query that waits for a lock",
                 None,
             )),
         }

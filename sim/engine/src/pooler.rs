@@ -340,7 +340,8 @@ impl<D: Poolable> Database for Pooler<D> {
             Request::Exec(..) => Progress::Done(Answer::Exec(Err(error))),
             Request::Batch(_) => Progress::Done(Answer::Batch(Err(error))),
         };
-        if matches!(self.client(session), Client::Pooled(_)) && self.is_refused(request) {
+        let is_pooled = matches!(self.client(session), Client::Pooled(_));
+        if is_pooled && !self.is_gone(session) && self.is_refused(request) {
             let what = "a setting that a pooler takes along from one server connection to another";
             return refusal(DbError::unsupported(what, None));
         }

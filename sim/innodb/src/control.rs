@@ -108,8 +108,10 @@ impl InnoDb {
             }
             Control::Use(name) => self.change_database(session, &name.name),
             Control::Analyze(names) => {
-                self.commit_before(session)?;
-                Ok(self.analyze(names))
+                let result = self
+                    .open_to_analyze(session, names, run)
+                    .map(|()| self.analyze(names));
+                self.settle(session, run, result)
             }
             Control::Flush(words, _)
                 if matches!(&words[..], [tables, with, read, lock]
@@ -245,10 +247,10 @@ impl InnoDb {
                 row("status", "Operation failed".to_owned());
             }
         }
-        Reply {
-            tag: "ANALYZE".into(),
-            ..super::show::reply(&["Table", "Op", "Msg_type", "Msg_text"], rows)
-        }
+        let mut reply = super::show::reply(&["Table", "Op", "Msg_type", "Msg_text"], rows);
+        reply.tag = "ANALYZE".into();
+        Arc::make_mut(&mut reply.columns)[3].type_name = "mediumtext".into();
+        reply
     }
 
     /// `USE`. One database has tables; the others have views of the server.
@@ -532,7 +534,7 @@ impl InnoDb {
         }
         if locks.iter().any(|lock| lock.write) {
             self.check_may_change(session)?;
-            self.announce_changes(session)?;
+            self.announce_changes(session, true)?;
         }
         let mut wanted: BTreeMap<Arc<str>, bool> = BTreeMap::new();
         for lock in locks {

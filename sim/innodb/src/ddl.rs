@@ -10,18 +10,15 @@ use rowlock_model::{DbError, Reply, Row, Value};
 
 use super::database::InnoDb;
 use super::errors;
-use super::metadata::MetaMode;
-use super::program::lock_name;
 use super::records::{Record, Version, Writer};
 use super::run::Run;
 use super::session::Told;
 use super::shape::{IndexId, IndexShape, Shape};
-use super::statement::{Halt, Planned, metadata_halt, notices};
+use super::statement::{Halt, Planned, notices};
 use rowlock_engine::stamp;
 use rowlock_loose::catalog::{Table, TableId};
 use rowlock_loose::errors::cannot_drop;
 use rowlock_loose::plan::{Alter, Ddl};
-use rowlock_loose::program::ProgramKind;
 
 impl InnoDb {
     pub(super) fn ddl(
@@ -31,31 +28,7 @@ impl InnoDb {
         planned: &Planned,
         run: &mut Run,
     ) -> Result<Reply, Halt> {
-        let temporary = matches!(
-            ddl,
-            Ddl::CreateTable { table, .. } if table.temporary
-        ) || matches!(
-            ddl,
-            Ddl::DropTable {
-                temporary: true,
-                ..
-            }
-        );
-        if !run.begun {
-            if !temporary {
-                self.commit_before(session)?;
-            }
-            run.begun = true;
-            self.check_may_change(session)?;
-            self.open_transaction(session);
-            if !temporary {
-                self.store.session_mut(session).in_transaction = false;
-            }
-        }
-        if !temporary {
-            self.begin_use(session, true, run)?;
-        }
-        self.lock_exclusively(session, ddl, planned, run)?;
+        self.open_to_change(session, ddl, planned, run)?;
         self.store.check_relatives(session, ddl)?;
         if let Ddl::CreateTable {
             table,
@@ -138,90 +111,6 @@ impl InnoDb {
         let temporary = table.filter(|(table, _)| table.temporary);
         let shape = temporary.and_then(|(_, name)| self.store.schema().temporary(session, name));
         shape.map_or(0, |shape| self.rows_of(shape).len() as u64)
-    }
-
-    /// The tables that a change is about and others see, by name.
-    fn tables_of(&self, session: SessionId, ddl: &Ddl) -> Vec<Arc<str>> {
-        match ddl {
-            Ddl::CreateTable { table, .. } if table.temporary => Vec::new(),
-            Ddl::CreateTable { table, .. } => vec![Arc::clone(&table.name)],
-            Ddl::DropTable {
-                temporary: true, ..
-            } => Vec::new(),
-            Ddl::DropTable { names, .. } => {
-                let seen =
-                    |name: &&Arc<str>| self.store.schema().temporary(session, name).is_none();
-                names.iter().filter(seen).cloned().collect()
-            }
-            Ddl::CreateIndex { table, .. }
-            | Ddl::AlterTable { table, .. }
-            | Ddl::Truncate(table)
-            | Ddl::DropIndex {
-                table: Some(table), ..
-            } if table.temporary => Vec::new(),
-            Ddl::CreateIndex { table, .. } | Ddl::AlterTable { table, .. } => {
-                vec![Arc::clone(&table.name)]
-            }
-            Ddl::DropIndex { table, .. } => {
-                table.iter().map(|table| Arc::clone(&table.name)).collect()
-            }
-            Ddl::Truncate(table) => vec![Arc::clone(&table.name)],
-            Ddl::Rename(pairs) => pairs
-                .iter()
-                .filter(|(table, _)| !table.temporary)
-                .flat_map(|(table, name)| [Arc::clone(&table.name), Arc::clone(name)])
-                .collect(),
-            Ddl::CreateView { view, .. } => vec![Arc::clone(&view.name)],
-            Ddl::DropView { name, .. } => vec![Arc::clone(name)],
-            Ddl::CreateProgram { program, .. } => {
-                let own = || lock_name(program.kind(), &program.name);
-                vec![program.table.clone().unwrap_or_else(own)]
-            }
-            Ddl::DropProgram { kind, name, .. } => {
-                let stored = self.store.schema().program(*kind, name);
-                match (stored.and_then(|stored| stored.program.table.clone()), kind) {
-                    (Some(table), _) => vec![table],
-                    (None, ProgramKind::Trigger) => Vec::new(),
-                    (None, _) => vec![lock_name(*kind, name)],
-                }
-            }
-            Ddl::CreateTrigger { .. } | Ddl::DropTrigger { .. } | Ddl::Redefine { .. } => {
-                Vec::new()
-            }
-        }
-    }
-
-    fn lock_exclusively(
-        &mut self,
-        session: SessionId,
-        ddl: &Ddl,
-        planned: &Planned,
-        run: &mut Run,
-    ) -> Result<(), Halt> {
-        let tables = self.tables_of(session, ddl).into_iter();
-        let children = match self.store.flavour.locks_parents() {
-            true => self.store.children_of_altered(ddl),
-            false => Vec::new(),
-        };
-        let tables = tables.chain(children);
-        let mut wanted: Vec<_> = tables.map(|table| (table, MetaMode::Exclusive)).collect();
-        if matches!(ddl, Ddl::CreateTable { rows: Some(_), .. }) {
-            wanted.extend(planned.locks.iter().cloned());
-        }
-        while run.metadata < wanted.len() {
-            let (table, mode) = &wanted[run.metadata];
-            let granted = std::mem::take(&mut run.granted);
-            if !granted || !std::mem::take(&mut run.metadata_wait) {
-                self.store
-                    .lock_metadata(session, table, *mode, false, true)
-                    .map_err(|refused| {
-                        run.metadata_wait = true;
-                        metadata_halt(refused)
-                    })?;
-            }
-            run.metadata += 1;
-        }
-        Ok(())
     }
 
     fn change_schema(
@@ -428,6 +317,11 @@ impl InnoDb {
                 .iter()
                 .find(|(c, _)| !names.contains(&c.table.name))
             {
+                if self.store.flavour.is_mariadb() {
+                    let message =
+                        "Cannot delete or update a parent row: a foreign key constraint fails";
+                    return Err(errors::mysql(1451, "23000", message));
+                }
                 let constraint = &child.table.foreign_keys[*at].name;
                 return Err(errors::mysql(
                     3730,

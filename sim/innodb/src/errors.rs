@@ -216,3 +216,9 @@ pub fn shown(value: &Value) -> String {
         other => mysql_text(other).to_string(),
     }
 }
+
+/// 1192: not under `LOCK TABLES`.
+pub(crate) fn tables_are_locked() -> DbError {
+    let message = "Can't execute the given command because you have active locked tables or an active transaction";
+    mysql(1192, "HY000", message)
+}

@@ -40,6 +40,7 @@ pub mod merge;
 mod metadata;
 mod numbers;
 mod object;
+mod open;
 pub mod pause;
 mod position;
 mod prepared;

@@ -17,10 +17,14 @@ use rowlock_engine::world::Digest;
 /// The modes of metadata locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum MetaMode {
+    /// Looks whether the table is there.
+    Shared,
     /// Reads rows.
     SharedRead,
     /// Changes rows, or reads them `FOR UPDATE`.
     SharedWrite,
+    /// `ALTER TABLE` before it changes anything: only one at a time.
+    SharedUpgradable,
     /// `LOCK TABLES .. READ`.
     SharedReadOnly,
     /// `LOCK TABLES .. WRITE`.
@@ -33,6 +37,8 @@ impl MetaMode {
     /// As `performance_schema.metadata_locks` writes it.
     pub fn name(self) -> &'static str {
         match self {
+            MetaMode::Shared => "SHARED",
+            MetaMode::SharedUpgradable => "SHARED_UPGRADABLE",
             MetaMode::SharedRead => "SHARED_READ",
             MetaMode::SharedWrite => "SHARED_WRITE",
             MetaMode::SharedReadOnly => "SHARED_READ_ONLY",
@@ -42,18 +48,35 @@ impl MetaMode {
     }
 
     fn conflicts(self, other: MetaMode) -> bool {
-        use MetaMode::{Exclusive, SharedNoReadWrite, SharedReadOnly, SharedWrite};
-        matches!(
-            (self.min(other), self.max(other)),
-            (_, Exclusive | SharedNoReadWrite) | (SharedWrite, SharedReadOnly)
-        )
+        use MetaMode::{
+            Exclusive, Shared, SharedNoReadWrite, SharedReadOnly, SharedUpgradable, SharedWrite,
+        };
+        match (self.min(other), self.max(other)) {
+            (Shared, stronger) => stronger == Exclusive,
+            (_, Exclusive | SharedNoReadWrite)
+            | (SharedWrite, SharedReadOnly)
+            | (SharedUpgradable, SharedUpgradable) => true,
+            _ => false,
+        }
+    }
+
+    /// Whether a request for a table lets one for `other` go first, whichever came first (source: the priority
+    /// matrix of `MDL_lock`).
+    fn yields_to(self, other: MetaMode) -> bool {
+        use MetaMode::{Exclusive, SharedNoReadWrite, SharedRead, SharedReadOnly, SharedWrite};
+        match other {
+            Exclusive => self != Exclusive,
+            SharedNoReadWrite => matches!(self, SharedRead | SharedWrite | SharedReadOnly),
+            SharedWrite => self == SharedReadOnly,
+            _ => false,
+        }
     }
 
     /// Whether holding `self` makes a request for `other` superfluous.
     fn covers(self, other: MetaMode) -> bool {
         match self {
-            MetaMode::SharedReadOnly => {
-                matches!(other, MetaMode::SharedReadOnly | MetaMode::SharedRead)
+            MetaMode::SharedReadOnly | MetaMode::SharedUpgradable => {
+                other == self || other <= MetaMode::SharedRead
             }
             _ => self >= other,
         }
@@ -132,8 +155,11 @@ impl Metadata {
         };
         let mut blockers = Vec::new();
         for (i, other) in queue.iter().enumerate() {
-            // Requests behind this one count only if they are granted.
-            let counts = !other.waiting || (i < at && other.mode >= MetaMode::SharedReadOnly);
+            let counts = !other.waiting
+                || match kind_and_name(table).0 {
+                    "TABLE" => lock.mode.yields_to(other.mode),
+                    _ => i < at && other.mode >= MetaMode::SharedReadOnly,
+                };
             let blocks = other.owner != lock.owner && counts && lock.mode.conflicts(other.mode);
             if blocks && !blockers.contains(&other.owner) {
                 blockers.push(other.owner);
@@ -268,6 +294,12 @@ impl Store {
             queue.retain(|l| l.owner != session || l.waiting || l.explicit != explicit);
         }
         self.grant_metadata(&name);
+    }
+
+    /// Whether a session holds something exclusively.
+    pub fn has_alone(&self, session: SessionId, name: &str) -> bool {
+        let mut queue = self.metadata().queues.get(name).into_iter().flatten();
+        queue.any(|l| l.owner == session && !l.waiting && l.mode == MetaMode::Exclusive)
     }
 
     /// Whether somebody has locked something or wants to.

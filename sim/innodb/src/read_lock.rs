@@ -53,14 +53,9 @@ impl InnoDb {
         run: &mut Run,
     ) -> Result<Reply, Halt> {
         if !self.store.session(session).locked_tables.is_empty() {
-            let message = "Can't execute the given command because you have active locked tables or an \
-                           active transaction";
-            return Err(errors::mysql(1192, "HY000", message).into());
+            return Err(errors::tables_are_locked().into());
         }
-        if !run.begun {
-            self.commit_before(session)?;
-            run.begun = true;
-        }
+        self.commit_first(session, run)?;
         self.take(session, GLOBAL, MetaMode::SharedReadOnly, true)?;
         self.store.world.footprint.read(name::WAITS);
         if !self.store.in_way_of_read_lock(session).is_empty() {
@@ -78,9 +73,17 @@ impl InnoDb {
         }
     }
 
-    /// `LOCK TABLES .. WRITE`: changes may come at any time until they are unlocked.
-    pub(super) fn announce_changes(&mut self, session: SessionId) -> Result<(), Halt> {
-        self.take(session, GLOBAL, MetaMode::SharedWrite, true)
+    /// Changes may come at any time until the statement ends, or, if `explicit`, until `UNLOCK TABLES`.
+    pub(super) fn announce_changes(
+        &mut self,
+        session: SessionId,
+        explicit: bool,
+    ) -> Result<(), Halt> {
+        if self.store.has_read_lock(session, GLOBAL) {
+            let message = "Can't execute the query because you have a conflicting read lock";
+            return Err(errors::mysql(1223, "HY000", message).into());
+        }
+        self.take(session, GLOBAL, MetaMode::SharedWrite, explicit)
     }
 
     /// Before a statement uses tables: one that changes them waits until nobody keeps it from that.
@@ -94,12 +97,8 @@ impl InnoDb {
             return Ok(());
         }
         if self.store.is_asked_for(GLOBAL) {
-            if changes && self.store.has_read_lock(session, GLOBAL) {
-                let message = "Can't execute the query because you have a conflicting read lock";
-                return Err(errors::mysql(1223, "HY000", message).into());
-            }
             if changes {
-                self.take(session, GLOBAL, MetaMode::SharedWrite, false)?;
+                self.announce_changes(session, false)?;
             }
             if self.store.waits_for_flush().is_some() && !self.store.flavour.is_mariadb() {
                 let what = "a statement while FLUSH TABLES WITH READ LOCK waits for tables in use";

@@ -92,8 +92,8 @@ pub struct Run {
     pub start_micros: i64,
     /// The transaction's changes when it began; an error undoes those after.
     pub changes: Option<usize>,
-    /// How many metadata locks it has got.
-    pub metadata: usize,
+    /// It has the metadata locks of its tables.
+    pub has_tables: bool,
     /// `LAST_INSERT_ID` as the statement has set it.
     pub insert_id: Option<i64>,
     /// The automatic numbers that it has reserved.
@@ -108,8 +108,6 @@ pub struct Run {
     pub timed_out: bool,
     /// What it waits for is to be had now; set when it goes on.
     pub granted: bool,
-    /// It waited for a metadata lock, which it has when it goes on.
-    pub metadata_wait: bool,
     /// What it waited for last was a row or metadata lock: the timer of such a wait ends the
     /// statement.
     pub waits_for_lock: bool,
@@ -168,6 +166,12 @@ fn no_text() -> Arc<str> {
 }
 
 impl Run {
+    /// It has its tables; if it was granted something, it was one of them.
+    pub(super) fn opened(&mut self) {
+        self.has_tables = true;
+        self.granted = false;
+    }
+
     /// The journal of a statement that begins.
     pub fn new(start_micros: i64) -> Run {
         Run {
@@ -177,7 +181,7 @@ impl Run {
             progress: Progress::default(),
             start_micros,
             changes: None,
-            metadata: 0,
+            has_tables: false,
             insert_id: None,
             numbers: Numbers::default(),
             written_number: None,
@@ -185,7 +189,6 @@ impl Run {
             resumed: false,
             timed_out: false,
             granted: false,
-            metadata_wait: false,
             waits_for_lock: false,
             waits_for_row: false,
             uses_tables: false,
@@ -321,7 +324,7 @@ impl Run {
         self.replaced.hash(digest);
         self.start_micros.hash(digest);
         self.changes.hash(digest);
-        self.metadata.hash(digest);
+        self.has_tables.hash(digest);
         self.insert_id.hash(digest);
         self.numbers.hash(digest);
         if let Some(dynamic) = &self.dynamic {

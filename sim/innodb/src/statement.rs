@@ -13,6 +13,7 @@ use super::errors;
 use super::execute::Tables;
 use super::handler::Facts;
 use super::metadata::MetaMode;
+use super::open::locks_of;
 use super::run::Run;
 use super::session::{Told, Waiting};
 use rowlock_loose::ast;
@@ -20,7 +21,7 @@ use rowlock_loose::catalog::ConflictAction;
 use rowlock_loose::errors::no_commit_inside;
 use rowlock_loose::lower;
 use rowlock_loose::parse::Parsed as Tree;
-use rowlock_loose::plan::{Ddl, InsertSource, Plan, PlanKind, TableUse};
+use rowlock_loose::plan::{Ddl, InsertSource, Plan, PlanKind};
 use rowlock_loose::program::{Into, Locals};
 use rowlock_loose::query::{Body, OnBusy, Query, RangeEntry, RangeKind, Strength};
 use rowlock_loose::run::Outcome;
@@ -56,11 +57,11 @@ pub(super) struct Planned {
     pub(super) columns: Arc<[Column]>,
     pub(super) locks: Vec<(Arc<str>, MetaMode)>,
     /// Those that its triggers and functions may need.
-    program_locks: Vec<(Arc<str>, MetaMode)>,
+    pub(super) program_locks: Vec<(Arc<str>, MetaMode)>,
     /// Those of tables that foreign keys connect with its own.
-    relatives: Vec<(Arc<str>, MetaMode)>,
+    pub(super) relatives: Vec<(Arc<str>, MetaMode)>,
     /// A locking clause that does not wait.
-    nowait: bool,
+    pub(super) nowait: bool,
     /// `FOR UPDATE` somewhere.
     locks_exclusively: bool,
     /// It is about tables, or about views of the server.
@@ -195,21 +196,13 @@ impl Planned {
             }
             PlanKind::Ddl(_) => {}
         }
-        let stored = plan.tables.iter().filter(|(table, _)| !table.temporary);
-        let locks = stored.map(|(table, used)| {
-            let mode = match used {
-                TableUse::Read => MetaMode::SharedRead,
-                TableUse::LockingRead | TableUse::Write => MetaMode::SharedWrite,
-            };
-            (Arc::clone(&table.name), mode)
-        });
         let column = |c: &rowlock_loose::query::OutputColumn| Column {
             name: c.name.clone(),
             type_name: c.ty.name(dialect).into(),
         };
         Planned {
             uses_tables: views || !plan.tables.is_empty() || matches!(plan.kind, PlanKind::Ddl(_)),
-            locks: with_views(locks.collect(), &plan.views),
+            locks: with_views(locks_of(&plan.tables), &plan.views),
             program_locks: Vec::new(),
             relatives: Vec::new(),
             columns: plan.columns.iter().map(column).collect(),
@@ -329,11 +322,13 @@ impl InnoDb {
             return self.control(session, control, parsed, args, run);
         }
         let planned = self.planned(session, parsed, args, run.locals.as_deref());
-        if planned.is_err() && parsed.tree.tree.commits() {
-            // The commit comes before any name is looked up.
-            self.commit_before(session)?;
-        }
-        let planned = planned?;
+        let planned = match planned {
+            Ok(planned) => planned,
+            Err(error) => {
+                let opened = self.open_for_wrong(session, parsed, args, &error, run);
+                return self.settle(session, run, opened.and(Err(error.into())));
+            }
+        };
         run.uses_tables = planned.uses_tables;
         if !run.resumed && !planned.plan.warnings.is_empty() {
             run.warnings.extend(planned.plan.warnings.iter().cloned());
@@ -404,15 +399,7 @@ impl InnoDb {
         if let Some(within) = &run.within {
             self.check_tables_in_use(planned, within)?;
         }
-        self.check_locked_tables(session, planned)?;
-        if !planned.locks.is_empty() {
-            let changes = planned
-                .locks
-                .iter()
-                .any(|(_, mode)| *mode > MetaMode::SharedRead);
-            self.begin_use(session, changes, run)?;
-        }
-        self.lock_tables_of(session, planned, run)?;
+        self.open_tables(session, planned, run)?;
         if run.changes.is_none() {
             run.changes = Some(self.store.trx(session).undo.len());
         }
@@ -468,59 +455,6 @@ impl InnoDb {
             notices: notices(run),
             ..Reply::tag("SELECT")
         })
-    }
-
-    /// Metadata locks of the tables that a statement uses, in the order of their first mention.
-    fn lock_tables_of(
-        &mut self,
-        session: SessionId,
-        planned: &Planned,
-        run: &mut Run,
-    ) -> Result<(), Halt> {
-        let waits = !(planned.nowait && self.store.flavour.nowait_covers_metadata());
-        // MySQL looks at no foreign keys where it does not check them.
-        let checks = self.store.session(session).settings.foreign_keys;
-        let relatives = match checks || !self.store.flavour.locks_parents() {
-            true => &planned.relatives[..],
-            false => &[],
-        };
-        let locks = planned.locks.iter().chain(&planned.program_locks);
-        let locks = locks.chain(relatives);
-        for (table, mode) in locks.skip(run.metadata) {
-            let granted = std::mem::take(&mut run.granted);
-            if !granted || !std::mem::take(&mut run.metadata_wait) {
-                self.store
-                    .lock_metadata(session, table, *mode, false, waits)
-                    .map_err(|refused| {
-                        run.metadata_wait = true;
-                        metadata_halt(refused)
-                    })?;
-            }
-            run.metadata += 1;
-        }
-        Ok(())
-    }
-
-    fn check_locked_tables(&self, session: SessionId, planned: &Planned) -> Result<(), DbError> {
-        let locked = &self.store.session(session).locked_tables;
-        if locked.is_empty() {
-            return Ok(());
-        }
-        for (table, mode) in &planned.locks {
-            match locked.get(table) {
-                None => {
-                    let message = format!("Table '{table}' was not locked with LOCK TABLES");
-                    return Err(errors::mysql(1100, "HY000", message));
-                }
-                Some(false) if *mode == MetaMode::SharedWrite && planned.facts.writes => {
-                    let message =
-                        format!("Table '{table}' was locked with a READ lock and can't be updated");
-                    return Err(errors::mysql(1099, "HY000", message));
-                }
-                Some(_) => {}
-            }
-        }
-        Ok(())
     }
 
     fn reply(

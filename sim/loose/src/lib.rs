@@ -46,5 +46,5 @@ pub mod value;
 mod walk;
 
 pub use lower::lower;
-pub use lower::{Scalar, lower_in_trigger, lower_scalar};
+pub use lower::{Scalar, lower_in_trigger, lower_scalar, tables_met};
 pub use parse::parse;

@@ -28,6 +28,8 @@ pub struct Plan {
     pub tag: &'static str,
     /// Stored tables that the statement touches, in the order of their first mention, each once.
     pub tables: Vec<(Arc<Table>, TableUse)>,
+    /// Somewhere it reads a table that the server makes up: `sqlite_master`, a table function.
+    pub reads_virtual: bool,
 }
 
 /// What a statement does with a table.
@@ -35,7 +37,7 @@ pub struct Plan {
 pub enum TableUse {
     /// Reads it.
     Read,
-    /// Reads it with a locking clause.
+    /// Reads it `FOR UPDATE`.
     LockingRead,
     /// Changes its rows.
     Write,

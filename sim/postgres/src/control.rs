@@ -53,6 +53,24 @@ pub(super) fn ends_failed(control: &Control) -> bool {
     )
 }
 
+/// Whether a statement that has no query takes the snapshot of its transaction all the same. Most do (source:
+/// `PlannedStmtRequiresSnapshot`).
+#[inline]
+pub(super) fn takes_snapshot(control: &Control) -> bool {
+    matches!(
+        control,
+        Control::Discard(_)
+            | Control::Close(_)
+            | Control::Maintain { .. }
+            | Control::Deallocate(_)
+            | Control::AlterSequence { .. }
+            | Control::SetFastUpdate { .. }
+            | Control::CreateRole { .. }
+            | Control::DropRoles { .. }
+            | Control::Grant { .. }
+    )
+}
+
 pub(super) fn lock_mode(mode: TableLockMode) -> LockMode {
     match mode {
         TableLockMode::AccessShare => LockMode::AccessShare,
@@ -229,7 +247,10 @@ impl Postgres {
                 types,
                 statement,
                 ..
-            } => self.prepare_named(session, name, types, statement),
+            } => {
+                self.analyse(session, statement, types, attempt)?;
+                self.prepare_named(session, name, types, statement)
+            }
             Control::Deallocate(name) => self.deallocate(session, name.as_deref()),
             Control::Execute { .. } => unreachable!("EXECUTE is resolved before"),
             Control::AlterSequence {
@@ -774,6 +795,7 @@ impl Postgres {
         let state = self.store.session_mut(session);
         if what == "ALL" {
             state.settings.reset_all();
+            state.keep_cursors(|_| false);
             state.prepared = Rc::default();
         }
         if matches!(what, "ALL" | "SEQUENCES") {

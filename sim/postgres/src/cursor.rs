@@ -8,7 +8,7 @@ use rowlock_model::{Column, DbError, Reply, Row};
 
 use super::session::Block;
 use super::statement::{Attempt, Halt, Parsed};
-use super::{Postgres, errors};
+use super::{Postgres, RelId, errors};
 use crate::plan::PlanKind;
 use crate::plan::query::{Body, From, Query};
 use crate::sql::StatementKind;
@@ -19,6 +19,8 @@ use crate::sql::control::Direction;
 pub(crate) struct Cursor {
     columns: Arc<[Column]>,
     rows: Arc<[Row]>,
+    /// What its query reads.
+    tables: Vec<RelId>,
     /// Where it stands: on the row of this number, counted from 1; or before the first, or after the last.
     at: usize,
     /// Whether it may go back; `None`: that depends on the plan.
@@ -73,8 +75,10 @@ impl Postgres {
             _ => return Err(super::control::refuse("this cursor", parsed)),
         };
         let (schema, stamp) = self.store.schema_of(session);
-        let planned = statement.planned(&[], &schema, stamp);
-        let planned = planned?;
+        let Ok(planned) = statement.planned(&[], &schema, stamp) else {
+            // It waits or fails as its query does.
+            return self.data(session, &statement, &[], attempt);
+        };
         let PlanKind::Query(plan) = &planned.plan.kind else {
             return Err(super::control::refuse(
                 "a cursor for this statement",
@@ -90,6 +94,12 @@ impl Postgres {
         let cursor = Cursor {
             columns: reply.columns,
             rows: reply.rows.iter().map(Arc::clone).collect(),
+            tables: planned
+                .plan
+                .locks
+                .iter()
+                .map(|lock| lock.table.id)
+                .collect(),
             at: 0,
             scroll,
             hold,
@@ -141,6 +151,11 @@ impl Postgres {
 }
 
 impl Cursor {
+    /// Whether the server may still read this table for it.
+    pub(crate) fn reads(&self, table: RelId) -> bool {
+        !self.lasts && self.tables.contains(&table)
+    }
+
     /// The rows that a `FETCH` gives, and where it leaves the cursor.
     fn go(&self, direction: Direction) -> Result<(Vec<Row>, usize), DbError> {
         let count = self.rows.len();

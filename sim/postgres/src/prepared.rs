@@ -110,6 +110,10 @@ impl Store {
         session: SessionId,
         identifier: &str,
     ) -> Result<(), DbError> {
+        if self.has_used_temporary(session) {
+            let message = "cannot PREPARE a transaction that has operated on temporary objects";
+            return Err(DbError::postgres("0A000", message));
+        }
         if identifier.len() > LONGEST_IDENTIFIER {
             return Err(errors::long_identifier(identifier));
         }

@@ -12,10 +12,13 @@ use super::catalog::Schema;
 use super::exec::{Exec, Info, Moment, locking_query};
 use super::object::name;
 use super::session::{Block, Deferred, Modes, Transaction, Waiting};
-use super::{Postgres, RelId, Run, Snapshot, Stop, Store, control, errors};
+use super::{
+    LockScope, Postgres, RelId, Run, Snapshot, Stop, Store, Tag, WaitPolicy, control, errors,
+};
+use crate::plan::ddl::Ddl;
 use crate::plan::types::Type;
 use crate::plan::variables::Variables;
-use crate::plan::{Plan, PlanKind, lower_inside, lower_sent};
+use crate::plan::{Plan, PlanKind, Rejected, TableLock, lower, lower_inside, lower_sent};
 use crate::sql::{self, Statement, StatementKind};
 
 /// A statement that was parsed, with the plans made of it.
@@ -33,7 +36,7 @@ struct Cached {
     types: Vec<Type>,
     /// The values of its parameters, if the plan is good for them only.
     values: Option<Vec<Value>>,
-    planned: Result<Rc<Planned>, DbError>,
+    planned: Result<Rc<Planned>, Rejected>,
 }
 
 /// A plan with what its runs need.
@@ -112,6 +115,25 @@ impl Attempt {
 }
 
 impl Planned {
+    /// A change of the schema that changes nothing.
+    pub(super) fn no_change(schema: &Schema) -> Planned {
+        let ddl = Ddl::DropTables {
+            tables: Vec::new(),
+            missing: Vec::new(),
+            cascade: false,
+        };
+        let plan = Plan {
+            kind: PlanKind::Ddl(Box::new(ddl)),
+            params: Vec::new(),
+            for_values: false,
+            columns: Vec::new(),
+            tag: "",
+            locks: Vec::new(),
+            ctes: 0,
+        };
+        Planned::new(plan, schema)
+    }
+
     fn new(plan: Plan, schema: &Schema) -> Planned {
         let columns = plan.columns.iter().map(|c| Column {
             name: Arc::clone(&c.name),
@@ -135,20 +157,20 @@ pub(super) fn plan_of(
     schema: &Schema,
     types: &[Type],
     variables: &Variables,
-) -> Result<Planned, DbError> {
+) -> Result<Planned, Rejected> {
     let statements = sql::parse(text, Dialect::Postgres)?;
     let [statement] = &statements[..] else {
-        return Err(DbError::unsupported(
-            "a command of several statements in a function",
-            None,
-        ));
+        return Err(
+            DbError::unsupported("a command of several statements in a function", None).into(),
+        );
     };
     if let StatementKind::Control(_) = statement.kind {
         let word = text.split_whitespace().next().unwrap_or_default();
         return Err(DbError::unsupported(
             format!("{} in a function", word.to_ascii_uppercase()),
             None,
-        ));
+        )
+        .into());
     }
     let plan = lower_inside(statement, schema, types, variables)?;
     Ok(Planned::new(plan, schema))
@@ -169,7 +191,7 @@ impl Parsed {
         values: &[Value],
         schema: &Schema,
         stamp: u64,
-    ) -> Result<Rc<Planned>, DbError> {
+    ) -> Result<Rc<Planned>, Rejected> {
         if let Some(cached) = &*self.plan.borrow()
             && cached.stamp == stamp
             && cached.types.len() == values.len()
@@ -191,7 +213,7 @@ impl Parsed {
         values: &[Value],
         schema: &Schema,
         stamp: u64,
-    ) -> Result<Rc<Planned>, DbError> {
+    ) -> Result<Rc<Planned>, Rejected> {
         let types: Vec<Type> = values.iter().map(argument_type).collect();
         let planned = lower_sent(&self.statement, schema, &types, values)
             .map(|plan| Rc::new(Planned::new(plan, schema)));
@@ -236,6 +258,9 @@ impl Postgres {
                 self.execute_named(session, name, args, parsed, attempt)?
             }
             StatementKind::Control(c) => {
+                if control::takes_snapshot(c) && self.store.session(session).transaction.is_some() {
+                    self.first_snapshot(session, self.modes(session))?;
+                }
                 let reply = self.control(session, c, parsed, attempt)?;
                 self.tell(session, &reply.notices);
                 reply
@@ -309,6 +334,70 @@ impl Postgres {
         }
     }
 
+    /// Whether a statement has done nothing yet but ask for the locks of its tables. Its plan is one of the schema with
+    /// this stamp from now on.
+    #[inline]
+    fn may_plan(&mut self, session: SessionId, attempt: &mut Attempt, stamp: u64) -> bool {
+        let has_waited = !attempt.fresh && attempt.run.waits_for_table();
+        if has_waited && stamp != attempt.stamp {
+            // The schema has changed meanwhile. What it was granted it has; it will ask again, for what the new
+            // plan needs.
+            self.store.finish_wait(session);
+            attempt.run = Run::new(session);
+        }
+        attempt.stamp = stamp;
+        attempt.fresh || has_waited
+    }
+
+    /// Takes the snapshot and the locks of a statement that is analysed and not run.
+    #[cold]
+    fn lock_analysed(
+        &mut self,
+        session: SessionId,
+        locks: &[TableLock],
+        attempt: &mut Attempt,
+    ) -> Result<(), Halt> {
+        self.first_snapshot(session, self.modes(session))?;
+        for lock in locks {
+            let (table, mode) = (Tag::Relation(lock.table.id), control::lock_mode(lock.mode));
+            let (scope, policy) = (LockScope::Transaction, WaitPolicy::Block);
+            let locked = self
+                .store
+                .lock(&mut attempt.run, table, mode, scope, policy);
+            locked.map_err(|stop| halt(stop, None, &attempt.run))?;
+        }
+        Ok(())
+    }
+
+    /// `PREPARE` analyses its statement, with parameters of these types.
+    pub(super) fn analyse(
+        &mut self,
+        session: SessionId,
+        text: &str,
+        types: &[Arc<str>],
+        attempt: &mut Attempt,
+    ) -> Result<(), Halt> {
+        self.open_transaction(session, attempt);
+        let (schema, stamp) = self.store.schema_of(session);
+        self.may_plan(session, attempt, stamp);
+        let mut plan = |text: &str, params: &[Type]| match &self.script(text)?[..] {
+            [parsed] => lower(&parsed.statement, &*schema, params),
+            _ => Err(DbError::unsupported("PREPARE of several statements", None).into()),
+        };
+        let mut params = Vec::new();
+        for name in types {
+            let null = plan(&format!("SELECT NULL::{name}"), &[]).map_err(DbError::from)?;
+            params.push(null.columns[0].ty);
+        }
+        match plan(text, &params) {
+            Ok(plan) => self.lock_analysed(session, &plan.locks, attempt),
+            Err(Rejected { error, locks }) => {
+                self.lock_analysed(session, &locks, attempt)?;
+                Err(Halt::Error(error))
+            }
+        }
+    }
+
     /// Runs a statement that works on data or the schema.
     pub(super) fn data(
         &mut self,
@@ -323,15 +412,17 @@ impl Postgres {
         }
         let (schema, stamp) = self.store.schema_of(session);
         let planned = parsed.planned(args, &schema, stamp);
-        if !attempt.fresh && stamp != attempt.stamp && attempt.run.waits_for_table() {
-            // While the statement waited for a table's lock, the schema changed. What it was
-            // granted it has; it will ask again, for what the new plan needs.
-            self.store.finish_wait(session);
-            attempt.run = Run::new(session);
-        }
-        attempt.stamp = stamp;
-        let planned = planned?;
-        if attempt.fresh && !self.store.session(session).settings.is_plain() {
+        let begins = self.may_plan(session, attempt, stamp);
+        let planned = match planned {
+            Ok(planned) => planned,
+            Err(Rejected { error, locks }) => {
+                if begins {
+                    self.lock_analysed(session, &locks, attempt)?;
+                }
+                return Err(Halt::Error(error));
+            }
+        };
+        if begins && !self.store.session(session).settings.is_plain() {
             self.check_privileges(session, &planned)?;
         }
         if attempt.fresh && planned.info.writes && planned.info.reads_clock {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 
-use super::Store;
 use super::catalog::{Edit, temporary_schema};
+use super::{Store, Tag};
 use crate::plan::catalog::{OnCommit, Table};
 
 impl Store {
@@ -22,6 +22,22 @@ impl Store {
         }
         let tables = schema.tables.values().filter(|t| *t.schema == *own);
         tables.map(Arc::clone).collect()
+    }
+
+    /// Whether the open transaction has made or locked a temporary table.
+    pub(super) fn has_used_temporary(&self, session: SessionId) -> bool {
+        let tables = self.temporary_tables(session);
+        self.xact(session).levels.iter().any(|level| {
+            tables.iter().any(|table| {
+                level
+                    .relations()
+                    .is_some_and(|r| r.created.contains(&table.id))
+                    || level
+                        .locks
+                        .iter()
+                        .any(|(tag, _)| *tag == Tag::Relation(table.id))
+            })
+        })
     }
 
     /// What the open transaction does to temporary tables when it commits (`ON COMMIT`).

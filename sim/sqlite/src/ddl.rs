@@ -9,7 +9,7 @@ use super::exec::{Exec, compare_keys, duplicate_error};
 use super::image::{Schema, SchemaEntry};
 use rowlock_loose::catalog::{Index, Table, View};
 use rowlock_loose::errors;
-use rowlock_loose::plan::Ddl;
+use rowlock_loose::plan::{Ddl, Redefinition};
 use rowlock_loose::query::Query;
 use rowlock_loose::rewrite::stored;
 use rowlock_loose::run::Executor;
@@ -72,6 +72,13 @@ pub(super) fn settled(schema: &Schema, ddl: &Ddl) -> Option<bool> {
         } => (schema.table_of_index(name).is_none(), if_exists),
         Ddl::DropView { name, if_exists } => (!is_view(name), if_exists),
         Ddl::DropTrigger { name, if_exists } => (!is_trigger(name), if_exists),
+        Ddl::Redefine {
+            table,
+            change: Redefinition::Rename(name),
+        } => {
+            let is_there = schema.own(name, table.temporary).is_some();
+            (is_there || schema.table_of_index(name).is_some(), &false)
+        }
         _ => return None,
     };
     is_settled.then_some(*is_allowed)

@@ -121,9 +121,10 @@ impl Sqlite {
 
     /// Whether a statement writes the file, and whether it reads it. Temporary tables are no part of it.
     fn needs(&self, session: SessionId, plan: &Plan) -> (bool, bool) {
-        let reads_rows = plan.tables.iter().any(|(table, _)| !table.temporary);
+        let reads_rows =
+            plan.reads_virtual || plan.tables.iter().any(|(table, _)| !table.temporary);
         match &plan.kind {
-            PlanKind::Query(_) => (false, reads_rows || reads_file(plan)),
+            PlanKind::Query(_) => (false, reads_rows),
             PlanKind::Ddl(ddl) => {
                 let state = self.session(session);
                 let seen = state.image(&self.file().image).clone();
@@ -381,29 +382,5 @@ fn is_temporary_change(schema: &Schema, ddl: &Ddl) -> bool {
             .table_of_index(name)
             .is_some_and(|table| table.temporary),
         _ => false,
-    }
-}
-
-/// Whether a query reads the schema of the file.
-fn reads_file(plan: &Plan) -> bool {
-    matches!(&plan.kind, PlanKind::Query(query) if reads_schema(query))
-}
-
-/// Whether a query has a table that is none of the file: it reads the file too, whatever it gives.
-fn reads_schema(query: &rowlock_loose::query::Query) -> bool {
-    use rowlock_loose::query::{Body, CteBody, RangeKind};
-    let with = query.with.iter().any(|cte| match &cte.body {
-        CteBody::Query(query) => reads_schema(query),
-        CteBody::Recursive { first, next, .. } => reads_schema(first) || reads_schema(next),
-    });
-    with || match &query.body {
-        Body::Select(select) => select.source.range.iter().any(|entry| {
-            matches!(
-                entry.kind,
-                RangeKind::Virtual(_) | RangeKind::Function { .. }
-            )
-        }),
-        Body::Values(_) => false,
-        Body::Set { left, right, .. } => reads_schema(left) || reads_schema(right),
     }
 }

@@ -37,23 +37,26 @@ impl Sqlite {
     }
 
     pub(super) fn begin(&mut self, session: SessionId, kind: BeginKind) -> Result<(), Halt> {
-        if self.session(session).in_transaction {
-            return Err(error("cannot start a transaction within a transaction"));
-        }
+        let is_nested = self.session(session).in_transaction;
+        let handler = !is_nested || self.session(session).lock == Lock::None;
         if kind != BeginKind::Deferred {
             // Of a second attempt of BEGIN EXCLUSIVE, the lock is there already.
             self.lock_reserved(session)
-                .map_err(|refused| self.refused(session, refused, true, Need::Write))?;
+                .map_err(|refused| self.refused(session, refused, handler, Need::Write))?;
             if kind == BeginKind::Exclusive
                 && !self.file().wal
                 && let Err(refused) = self.lock_exclusive(session)
             {
                 let halt = self.refused(session, refused, true, Need::Alone);
-                if !matches!(halt, Halt::Wait(_)) {
+                if !is_nested && !matches!(halt, Halt::Wait(_)) {
                     self.rollback(session);
                 }
                 return Err(halt);
             }
+        }
+        if is_nested {
+            // It has taken its lock before it notices, and keeps it.
+            return Err(error("cannot start a transaction within a transaction"));
         }
         let state = self.session_mut(session);
         state.in_transaction = true;

@@ -7,7 +7,7 @@ use rowlock_model::{Row, Value};
 use super::monitor::{StateProperty, When};
 use super::trie::Action;
 use super::world::{Flaw, Phase, World};
-use crate::database::{Database, Internal, locked_out};
+use crate::database::{Database, Internal};
 
 /// How a state without work is to be understood.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +79,6 @@ impl Checks {
         let end = world.end();
         match end {
             End::Over => {
-                self.are_answered(world)?;
                 self.check(world, |property| property.when == When::AtEnd)?;
                 world.judge_end()?;
                 world.judge_serial()?;
@@ -92,22 +91,9 @@ impl Checks {
                 });
             }
             // What is committed stays, however the run would go on.
-            End::Stuck | End::Cut => {
-                self.are_answered(world)?;
-                world.judge_serial()?;
-            }
+            End::Stuck | End::Cut => world.judge_serial()?,
         }
         Ok(end)
-    }
-
-    /// A lock that is there at the end of a run could hide a violation for good.
-    fn are_answered<D: Database>(&self, world: &mut World<D>) -> Result<(), Flaw> {
-        let may_wait = |property: &&StateProperty| property.live && property.when == When::Always;
-        for property in self.properties.iter().filter(may_wait) {
-            let rows = world.db.find(property.query, &[]);
-            rows.map_err(|error| Flaw::of_query(&property.name, error))?;
-        }
-        Ok(())
     }
 
     #[inline]
@@ -130,11 +116,7 @@ impl Checks {
                 }
             }
             let property = &self.properties[at];
-            let rows = match rows {
-                // No client can see it now. It is asked again after each step, and at the end it must answer.
-                Err(error) if property.when != When::AtEnd && error == locked_out() => continue,
-                rows => rows.map_err(|error| Flaw::of_query(&property.name, error))?,
-            };
+            let rows = rows.map_err(|error| Flaw::of_query(&property.name, error))?;
             if rows.is_empty() {
                 continue;
             }

@@ -213,6 +213,10 @@ impl Lowering<'_> {
         };
         Ok(match actions {
             [AlterAction::AddColumn { column, .. }] => {
+                if table.column(&column.name.name).is_some() {
+                    let message = format!("duplicate column name: {}", column.name.name);
+                    return Err(errors::sqlite(1, message).at(column.name.at));
+                }
                 let written = self.text[column.name.at..self.end].trim_end();
                 Redefinition::AddColumn(written.into())
             }

@@ -205,6 +205,10 @@ impl Lowering<'_> {
                     .at(entry.position),
             );
         }
+        self.reads_virtual |= matches!(
+            entry.kind,
+            RangeKind::Virtual(_) | RangeKind::Function { .. }
+        );
         let level = self.level();
         level.range.push(entry);
         let number = level.range.len() - 1;
@@ -407,7 +411,17 @@ impl Lowering<'_> {
         self.text = text;
         self.levels = hidden;
         self.ctes = ctes;
-        let lowered = lowered?;
+        let lowered = lowered.map_err(|error| match &*error.code {
+            "1146" | "1054" => {
+                let (database, name) = (self.catalog.database(), &view.name);
+                let message = format!(
+                    "View '{database}.{name}' references invalid table(s) or column(s) or function(s) or \
+                     definer/invoker of view lack rights to use them"
+                );
+                errors::mysql(1356, "HY000", message).at(at)
+            }
+            _ => error,
+        })?;
         let mut columns = lowered.columns.clone();
         for (column, name) in columns.iter_mut().zip(&view.columns) {
             column.name = name.clone();

@@ -49,7 +49,24 @@ pub fn lower(parsed: &Parsed, catalog: &dyn Catalog, params: &[Value]) -> Result
     Ok(lowering.finish(kind, columns, tag))
 }
 
-/// The same for a statement of a trigger of `table`: the columns of `NEW` and `OLD` are parameters.
+/// The tables that a wrong statement has named before it turns out wrong. MySQL and MariaDB lock tables before they
+/// look at their columns.
+pub fn tables_met(
+    parsed: &Parsed,
+    catalog: &dyn Catalog,
+    params: &[Value],
+) -> Vec<(Arc<Table>, TableUse)> {
+    let mut lowering = Lowering::new(parsed, catalog, params);
+    let _ = lowering.statement(&parsed.tree);
+    if let (ast::Statement::Update(_) | ast::Statement::Delete(_), Some((_, target))) =
+        (&parsed.tree, lowering.tables.first_mut())
+    {
+        *target = TableUse::Write;
+    }
+    lowering.tables
+}
+
+/// As [`lower`], for a statement of a trigger of `table`: the columns of `NEW` and `OLD` are parameters.
 ///
 /// # Errors
 /// As [`lower`].
@@ -148,6 +165,8 @@ struct Lowering<'c> {
     /// Derived tables and common table expressions of the query being lowered, for each query.
     withs: Vec<Vec<Cte>>,
     tables: Vec<(Arc<Table>, TableUse)>,
+    /// See [`Plan::reads_virtual`].
+    reads_virtual: bool,
     subplans: u32,
     cte_count: u32,
     clause: Clause,
@@ -185,6 +204,7 @@ impl<'c> Lowering<'c> {
             ctes: Vec::new(),
             withs: Vec::new(),
             tables: Vec::new(),
+            reads_virtual: false,
             subplans: 0,
             cte_count: 0,
             clause: Clause::Fields,
@@ -231,6 +251,7 @@ impl<'c> Lowering<'c> {
             columns,
             tag,
             tables: self.tables,
+            reads_virtual: self.reads_virtual,
         }
     }
 

@@ -18,7 +18,7 @@ use crate::expr::{Expr, Unary, WindowKind};
 use crate::plan::TableUse;
 use crate::query::{
     Body, Conjunct, Grouping, KeyCondition, KeyOp, OutputColumn, Query, RangeKind, Select, SortBy,
-    SortKey, Source,
+    SortKey, Source, Strength,
 };
 use crate::walk;
 
@@ -219,7 +219,9 @@ impl Lowering<'_> {
                     && (lock.of.is_empty() || named)
                 {
                     entry.lock = Some(lock.clause);
-                    touched.push(Arc::clone(table));
+                    if lock.clause.strength == Strength::Update {
+                        touched.push(Arc::clone(table));
+                    }
                 }
             }
             for table in touched {

@@ -225,6 +225,7 @@ const PUBLIC_ID: u32 = 2_200;
 impl Exec<'_> {
     /// Carries a change of the schema out.
     pub(super) fn ddl(&mut self, ddl: &Ddl) -> Result<Done, Stop> {
+        self.refuse_under_cursor(ddl)?;
         match ddl {
             Ddl::CreateTable {
                 table,
@@ -389,6 +390,40 @@ impl Exec<'_> {
             } => self.truncate(tables, *restart_identity, *cascade)?,
         }
         Ok(Done::default())
+    }
+
+    /// 55006: a table stays as it is while a cursor of the session reads it (source: `CheckTableNotInUse`).
+    fn refuse_under_cursor(&self, ddl: &Ddl) -> Result<(), DbError> {
+        // These are statements of their own for the server.
+        let is_apart = |action: &AlterTable| {
+            matches!(
+                action,
+                AlterTable::RenameTable { .. }
+                    | AlterTable::RenameColumn { .. }
+                    | AlterTable::RenameConstraint { .. }
+                    | AlterTable::AddTrigger(_)
+                    | AlterTable::DropTrigger { .. }
+            )
+        };
+        let (command, tables) = match ddl {
+            Ddl::AlterTable { table, actions } if !actions.iter().any(is_apart) => {
+                ("ALTER TABLE", std::slice::from_ref(table))
+            }
+            Ddl::CreateIndex { table, .. } => ("CREATE INDEX", std::slice::from_ref(table)),
+            Ddl::DropTables { tables, .. } => ("DROP TABLE", &tables[..]),
+            Ddl::Truncate { tables, .. } => ("TRUNCATE", &tables[..]),
+            _ => return Ok(()),
+        };
+        let cursors = &self.store.session(self.session).cursors;
+        let is_read = |table: &&Arc<Table>| cursors.values().any(|cursor| cursor.reads(table.id));
+        let Some(Table { name, .. }) = tables.iter().find(is_read).map(|table| &**table) else {
+            return Ok(());
+        };
+        let why = "because it is being used by active queries in this session";
+        Err(DbError::postgres(
+            "55006",
+            format!("cannot {command} \"{name}\" {why}"),
+        ))
     }
 
     /// A notice for each object that `IF EXISTS` has not found: its kind and name.
@@ -835,6 +870,7 @@ impl Exec<'_> {
             }
             AlterTable::RenameTable { name } => {
                 self.exists_already(&table.schema, name, false)?;
+                self.claim_name(NewName::Relation(&table.schema, name))?;
                 table.name = Arc::clone(name);
             }
         }

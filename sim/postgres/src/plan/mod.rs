@@ -12,6 +12,8 @@
 
 use std::sync::Arc;
 
+use rowlock_model::DbError;
+
 use crate::sql::control::TableLockMode;
 
 pub mod catalog;
@@ -58,6 +60,33 @@ pub struct TableLock {
     pub mode: TableLockMode,
     /// The planner looks for ways to find rows of it, and locks all its indexes alike.
     pub indexes: bool,
+}
+
+/// A statement of which no plan can be made.
+///
+/// The server locks a table before it looks at its columns. So such a statement waits like any other, and may
+/// turn out right when the change of the schema is committed that it has waited for.
+#[derive(Clone, Debug)]
+pub struct Rejected {
+    /// Why.
+    pub error: Box<DbError>,
+    /// What the server has locked when it finds that out.
+    pub locks: Vec<TableLock>,
+}
+
+impl From<DbError> for Rejected {
+    fn from(error: DbError) -> Rejected {
+        Rejected {
+            error: Box::new(error),
+            locks: Vec::new(),
+        }
+    }
+}
+
+impl From<Rejected> for DbError {
+    fn from(rejected: Rejected) -> Self {
+        *rejected.error
+    }
 }
 
 /// A statement ready to run, valid for one version of the catalogue.

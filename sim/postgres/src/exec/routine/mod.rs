@@ -44,6 +44,7 @@ use crate::plan::routine::{Body, Returns, Routine};
 use crate::plan::types::{Type, output};
 use crate::plan::variables::Variables;
 use crate::plan::{PlanKind, argument_variables};
+use crate::plan::{Rejected, TableLock};
 use crate::sql::Statement;
 use crate::statement::{Planned, plan_of, refuse_writing};
 use crate::{Entry, Run, Store, errors};
@@ -333,7 +334,7 @@ impl Exec<'_> {
         }
         // Analysis locks the tables of all statements before the first one runs.
         for planned in &plans {
-            self.lock_tables(planned)?;
+            self.lock_tables(&planned.plan.locks)?;
         }
         Ok(plans)
     }
@@ -421,21 +422,47 @@ impl Exec<'_> {
         if let Some(planned) = self.store.body_plan(&key) {
             return Ok(planned);
         }
-        let planned = Rc::new(plan_of(text, &self.schema, types, variables)?);
+        let planned = match plan_of(text, &self.schema, types, variables) {
+            Ok(planned) => Rc::new(planned),
+            Err(rejected) => return self.rejected(rejected),
+        };
         self.store.keep_body_plan(key, Rc::clone(&planned));
         Ok(planned)
     }
 
-    fn lock_tables(&mut self, planned: &Planned) -> Result<(), Stop> {
-        if self.run.waits_for_table_since(self.run.at()) {
-            // The schema may have changed while it waited: it asks again, for what it now needs.
+    /// A statement has no plan in the present schema: it fails once it has its tables, unless it has run already.
+    fn rejected(&mut self, rejected: Rejected) -> Result<Rc<Planned>, Stop> {
+        let at = self.run.at();
+        match &self.run.entries()[at..] {
+            // A change of the schema that was made before a wait cannot be planned again, and need not be.
+            [Entry::Frame(_), ..] => return Ok(Rc::new(Planned::no_change(&self.schema))),
+            // One that had a plan when it began to wait.
+            [Entry::Call, ..] if self.run.waits_for_table_since(at + 1) => self.ask_again(at + 1),
+            rest if rest.iter().all(|entry| matches!(entry, Entry::Granted(_))) => {}
+            _ => {
+                let what = "a function that waits after a change of the schema has taken away what it has used";
+                return Err(DbError::unsupported(what, None).into());
+            }
+        }
+        self.lock_tables(&rejected.locks)?;
+        Err(Stop::Error(rejected.error))
+    }
+
+    /// If only tables were asked for from this entry of the journal on, that is forgotten: the schema may have
+    /// changed during the wait, and the statement asks again for what it now needs.
+    fn ask_again(&mut self, from: usize) {
+        if self.run.waits_for_table_since(from) {
             self.run.forget();
             self.store.finish_wait(self.session);
         }
-        for lock in &planned.plan.locks {
+    }
+
+    fn lock_tables(&mut self, locks: &[TableLock]) -> Result<(), Stop> {
+        self.ask_again(self.run.at());
+        for lock in locks {
             self.lock_relation(lock.table.id, lock_mode(lock.mode))?;
         }
-        for lock in planned.plan.locks.iter().filter(|lock| lock.indexes) {
+        for lock in locks.iter().filter(|lock| lock.indexes) {
             self.lock_indexes(lock.table.id, lock_mode(lock.mode));
         }
         Ok(())
@@ -464,7 +491,7 @@ impl Exec<'_> {
         if let PlanKind::Ddl(ddl) = &plan.kind {
             return self.nested_ddl(planned, ddl);
         }
-        self.lock_tables(planned)?;
+        self.lock_tables(&planned.plan.locks)?;
         let around = Around {
             params,
             outer: None,
@@ -501,11 +528,13 @@ impl Exec<'_> {
 
     /// Changes the schema from inside a function: a frame, so that it is done once.
     fn nested_ddl(&mut self, planned: &Planned, ddl: &Ddl) -> Result<u64, Stop> {
+        // It may have had no plan, and so no frame, when it began to wait.
+        self.ask_again(self.run.at());
         let opened = match self.open_frame() {
             Entered::Now(opened) => opened,
             Entered::Before(_) => return Ok(0),
         };
-        self.lock_tables(planned)?;
+        self.lock_tables(&planned.plan.locks)?;
         for (table, mode) in super::ddl::locks(ddl, &self.schema) {
             self.lock_relation(table, mode)?;
         }

@@ -360,7 +360,7 @@ impl Lowering<'_> {
         let ty = first.ty;
         let value = Box::new(first.expr);
         let mut integer = |this: &mut Self| match args.next() {
-            Some(typed) => Ok(this.require(typed, Type::Int4, name)?.expr),
+            Some(typed) => Ok::<_, DbError>(this.require(typed, Type::Int4, name)?.expr),
             None => Ok(Expr::Const(rowlock_model::Value::Int(1))),
         };
         let function = match name {

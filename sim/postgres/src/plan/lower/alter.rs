@@ -12,6 +12,23 @@ use super::table::NewTable;
 use super::{Lowered, Lowering, absent, ident, unsupported};
 use crate::plan::catalog::Table;
 use crate::plan::ddl::{AlterTable, Ddl};
+use crate::sql::control::TableLockMode;
+
+/// How an action locks its table (manual, `ALTER TABLE`).
+fn lock_of(operation: &AlterTableOperation) -> TableLockMode {
+    match operation {
+        AlterTableOperation::ValidateConstraint { .. }
+        | AlterTableOperation::AttachPartitionOf { .. }
+        | AlterTableOperation::SetOptionsParens { .. } => TableLockMode::ShareUpdateExclusive,
+        AlterTableOperation::AddConstraint {
+            constraint: ast::TableConstraint::ForeignKey(_),
+            ..
+        }
+        | AlterTableOperation::EnableTrigger { .. }
+        | AlterTableOperation::DisableTrigger { .. } => TableLockMode::ShareRowExclusive,
+        _ => TableLockMode::AccessExclusive,
+    }
+}
 
 impl Lowering<'_> {
     pub(super) fn alter_table(&mut self, alter: &ast::AlterTable) -> Result<Lowered, DbError> {
@@ -28,7 +45,8 @@ impl Lowering<'_> {
         let at = name_place(name, self.begin);
         let foreign = location.is_some() || on_cluster.is_some() || table_type.is_some();
         absent(foreign, "options of other products", at)?;
-        let table = match self.existing_table(name) {
+        let mode = operations.iter().map(lock_of).max();
+        let table = match self.changed_table(name, mode.unwrap_or(TableLockMode::AccessExclusive)) {
             Err(missing) if *if_exists && &*missing.code == "42P01" => {
                 let name = missing.message.split('"').nth(1).unwrap_or_default();
                 let ddl = Ddl::DropTables {

@@ -13,6 +13,7 @@ use crate::plan::catalog::{EnumType, Relation, RelationId, Sequence, Table};
 use crate::plan::ddl::Ddl;
 use crate::plan::qualified;
 use crate::plan::types::{EnumId, Type};
+use crate::sql::control::TableLockMode;
 
 /// The extensions that are modelled.
 const EXTENSIONS: [&str; 3] = ["pgrowlocks", "btree_gist", "uuid-ossp"];
@@ -153,7 +154,7 @@ impl Lowering<'_> {
             ast::CommentObject::Column if name.0.len() > 1 => name.0.pop(),
             other => return unsupported(format!("COMMENT ON {other}"), at),
         };
-        let table = self.existing_table(&name)?;
+        let table = self.changed_table(&name, TableLockMode::ShareUpdateExclusive)?;
         if let Some(column) = column.as_ref().and_then(|c| c.as_ident()).map(ident)
             && table.column(&column).is_none()
         {

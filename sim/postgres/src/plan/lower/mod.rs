@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Value};
+use rowlock_model::{DbError, ErrorClass, Value};
 use sqlparser::ast;
 use sqlparser::ast::Spanned;
 
@@ -15,7 +15,7 @@ use crate::plan::catalog::{Catalog, RelationId, Table};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Cte, CteId, OutputColumn, SubPlanId};
 use crate::plan::types::{Declared, Modifier, Type};
-use crate::plan::{Plan, PlanKind, TableLock};
+use crate::plan::{Plan, PlanKind, Rejected, TableLock};
 use crate::sql::control::TableLockMode;
 use crate::sql::tokens::{end_of, is_known, start_of};
 use crate::sql::{Statement, StatementKind};
@@ -72,7 +72,7 @@ pub fn lower(
     statement: &Statement,
     catalog: &dyn Catalog,
     params: &[Type],
-) -> Result<Plan, DbError> {
+) -> Result<Plan, Rejected> {
     static NONE: Variables = Variables {
         list: Vec::new(),
         columns_first: true,
@@ -92,7 +92,7 @@ pub fn lower_sent(
     catalog: &dyn Catalog,
     params: &[Type],
     values: &[Value],
-) -> Result<Plan, DbError> {
+) -> Result<Plan, Rejected> {
     let variables = Variables {
         list: Vec::new(),
         columns_first: true,
@@ -106,7 +106,7 @@ pub fn lower_sent(
             format!(
                 "bind message supplies {sent} parameters, but prepared statement \"\" requires {wanted}"
             ),
-        ));
+        ).into());
     }
     Ok(plan)
 }
@@ -130,7 +130,7 @@ pub fn lower_inside(
     catalog: &dyn Catalog,
     params: &[Type],
     variables: &Variables,
-) -> Result<Plan, DbError> {
+) -> Result<Plan, Rejected> {
     lower_with(statement, catalog, params, variables, &[])
 }
 
@@ -140,7 +140,7 @@ fn lower_with(
     params: &[Type],
     variables: &Variables,
     values: &[Value],
-) -> Result<Plan, DbError> {
+) -> Result<Plan, Rejected> {
     let mut lowering = Lowering::new(
         &statement.text,
         statement.offset,
@@ -153,17 +153,24 @@ fn lower_with(
         StatementKind::Data(tree) => tree,
         StatementKind::Do(block) => {
             let (kind, columns, tag) = lowering.do_block(block);
-            return lowering.finish(kind, columns, tag);
+            return Ok(lowering.finish(kind, columns, tag)?);
         }
         StatementKind::Control(_) => {
             return Err(DbError::unsupported(
                 "a control statement as a plan",
                 Some(statement.offset),
-            ));
+            )
+            .into());
         }
     };
-    let (kind, columns, tag) = lowering.statement(tree)?;
-    lowering.finish(kind, columns, tag)
+    match lowering.statement(tree) {
+        Ok((kind, columns, tag)) => Ok(lowering.finish(kind, columns, tag)?),
+        Err(error) if error.class == ErrorClass::Unsupported => Err(error.into()),
+        Err(error) => Err(Rejected {
+            error: Box::new(error),
+            locks: [lowering.changed, lowering.locks].concat(),
+        }),
+    }
 }
 
 /// An expression with its type and place.
@@ -232,6 +239,9 @@ struct Lowering<'c> {
     levels: Vec<Level>,
     ctes: Vec<VisibleCte>,
     locks: Vec<TableLock>,
+    /// The tables that a change of the schema has looked into, in case it is rejected.
+    /// One that is not says by its plan what it locks.
+    changed: Vec<TableLock>,
     /// Descendants that are locked as the table with this id, but only once all of the statement is
     /// analysed.
     late_locks: Vec<(Arc<Table>, RelationId)>,
@@ -314,6 +324,7 @@ impl<'c> Lowering<'c> {
             levels: Vec::new(),
             ctes: Vec::new(),
             locks: Vec::new(),
+            changed: Vec::new(),
             late_locks: Vec::new(),
             subplans: 0,
             cte_count: 0,
@@ -421,6 +432,21 @@ impl Lowering<'_> {
                 indexes,
             }),
         }
+    }
+
+    /// The table that a change of the schema is about, which the server locks so before it looks into it.
+    fn changed_table(
+        &mut self,
+        name: &ast::ObjectName,
+        mode: TableLockMode,
+    ) -> Result<Arc<Table>, DbError> {
+        let table = self.existing_table(name)?;
+        self.changed.push(TableLock {
+            table: Arc::clone(&table),
+            mode,
+            indexes: false,
+        });
+        Ok(table)
     }
 
     /// Runs `body` inside a new level.

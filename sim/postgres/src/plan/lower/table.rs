@@ -21,6 +21,7 @@ use crate::plan::qualified::full;
 use crate::plan::types::coerce::{Context, can_coerce};
 use crate::plan::types::{Declared, Type};
 use crate::plan::walk;
+use crate::sql::control::TableLockMode;
 use crate::sql::tokens::start_of;
 
 /// A table under construction.
@@ -580,7 +581,7 @@ impl Lowering<'_> {
         let parent = if itself {
             None
         } else {
-            Some(self.existing_table(foreign_table)?)
+            Some(self.changed_table(foreign_table, TableLockMode::ShareRowExclusive)?)
         };
         let target: &Table = parent.as_deref().unwrap_or(&new.table);
         let (parent_columns, parent_index) =
@@ -746,7 +747,11 @@ impl Lowering<'_> {
         )?;
         let foreign = !index_options.is_empty() || !alter_options.is_empty();
         absent(foreign, "options of the index", at)?;
-        let table = self.existing_table(table_name)?;
+        let mode = match concurrently {
+            true => TableLockMode::ShareUpdateExclusive,
+            false => TableLockMode::Share,
+        };
+        let table = self.changed_table(table_name, mode)?;
         absent(
             table.partitioned.is_some(),
             "CREATE INDEX on a partitioned table",

@@ -82,7 +82,7 @@ impl Lowering<'_> {
             && create.statements.is_none()
             && (create.is_constraint || create.characteristics.is_none());
         absent(!plain, "this form of CREATE TRIGGER", at)?;
-        let table = self.existing_table(&create.table_name)?;
+        let table = self.changed_table(&create.table_name, TableLockMode::ShareRowExclusive)?;
         let (_, name) = self.split_name(&create.name, at)?;
         let each_row = matches!(
             &create.trigger_object,
@@ -262,7 +262,7 @@ impl Lowering<'_> {
         let Some(table_name) = table_name else {
             return unsupported("DROP TRIGGER without a table", at);
         };
-        let table = self.existing_table(table_name)?;
+        let table = self.changed_table(table_name, TableLockMode::AccessShare)?;
         let mut actions = Vec::new();
         if table.triggers.iter().any(|t| *t.name == *name) {
             actions.push(AlterTable::DropTrigger { name: name.into() });

@@ -1,0 +1,240 @@
+//! Changes of the schema and locks of whole tables beside ordinary work: each statement in each situation, by the
+//! session that is in it and by another one. Compared are the answers, who waits, and what is left.
+
+use std::fmt::Write as _;
+
+use libtest_mimic::Failed;
+use rowlock_model::Dialect;
+use rowlock_model::schedule::{SessionId, Statement};
+use rowlock_scenarios::stage::{Answer, Stage};
+
+use crate::pair::{Pair, line_of};
+
+const SETUP: &str = "CREATE TABLE t (id INT PRIMARY KEY, v INT); CREATE INDEX t_v ON t (v); \
+    CREATE TABLE o (id INT PRIMARY KEY); INSERT INTO t VALUES (1, 0), (2, 1)";
+
+/// What is asked of one kind of server, or of all.
+struct Questions {
+    /// Scripts; each statement has its session in front.
+    situations: &'static [&'static str],
+    statements: &'static [&'static str],
+    /// With which a session gives back whatever it has.
+    end: &'static str,
+}
+
+const EVERYWHERE: Questions = Questions {
+    situations: &[
+        "a BEGIN; a SELECT v FROM t WHERE id = 1",
+        "a BEGIN; a UPDATE t SET v = 5 WHERE id = 1",
+        "a BEGIN; a SELECT v FROM t WHERE id = 1; c ALTER TABLE t ADD w INT",
+    ],
+    statements: &[
+        "SELECT * FROM t WHERE id = 2",
+        "SELECT w FROM t",
+        "SELECT * FROM u",
+        "UPDATE t SET v = 7 WHERE id = 2",
+        "UPDATE t SET w = 7 WHERE id = 2",
+        "INSERT INTO t VALUES (3, 3)",
+        "INSERT INTO t VALUES (3, 3, 3)",
+        "INSERT INTO o VALUES (1)",
+        "CREATE TABLE t (id INT)",
+        "CREATE TABLE u (id INT)",
+        "CREATE TABLE IF NOT EXISTS t (id INT)",
+        "CREATE TABLE u (id INT, FOREIGN KEY (id) REFERENCES t (id))",
+        "CREATE TEMPORARY TABLE u (id INT)",
+        "CREATE VIEW u AS SELECT id FROM t",
+        "CREATE UNIQUE INDEX i ON t (v)",
+        "CREATE INDEX t_v ON t (v)",
+        "CREATE INDEX i ON t (w)",
+        "ALTER TABLE t ADD w INT",
+        "ALTER TABLE t ADD v INT",
+        "ALTER TABLE t DROP COLUMN w",
+        "ALTER TABLE t RENAME TO u",
+        "ALTER TABLE t RENAME TO o",
+        "ALTER TABLE o ADD w INT",
+        "DROP TABLE IF EXISTS u",
+        "DROP TABLE t",
+    ],
+    end: "",
+};
+
+const POSTGRES: Questions = Questions {
+    situations: &[
+        "a BEGIN; a LOCK t IN SHARE MODE",
+        "a BEGIN; a ALTER TABLE t ADD w INT",
+        "a BEGIN; a DROP TABLE t",
+        "a BEGIN; a ALTER TABLE t RENAME TO u",
+        "a BEGIN; a CREATE TABLE u (id INT)",
+        "a BEGIN; a DECLARE c CURSOR FOR SELECT v FROM t",
+    ],
+    statements: &[
+        "SELECT id FROM t WHERE id = 2 FOR UPDATE",
+        "ALTER TABLE t ADD IF NOT EXISTS v INT",
+        "CREATE INDEX IF NOT EXISTS t_v ON t (v)",
+        "CREATE TABLE IF NOT EXISTS u (id INT)",
+        "DROP INDEX t_v",
+        "LOCK t IN SHARE MODE",
+        "TRUNCATE t",
+        "ANALYZE t",
+        "PREPARE p AS SELECT v FROM t",
+        "PREPARE p (int) AS UPDATE t SET w = $1 WHERE id = $2",
+        "DO $$ BEGIN UPDATE t SET w = 7 WHERE id = 2;END $$",
+        "DO $$ BEGIN ALTER TABLE t ADD w INT;EXCEPTION WHEN duplicate_column THEN NULL;END $$",
+        "DO $$ BEGIN ALTER TABLE t ADD v INT;EXCEPTION WHEN duplicate_column THEN NULL;END $$",
+        "DO $$ BEGIN ALTER TABLE o ADD w INT;UPDATE t SET v = 6;END $$",
+        "DO $$ BEGIN IF NOT EXISTS (SELECT 1 FROM information_schema.columns WHERE column_name = 'w') \
+            THEN ALTER TABLE t ADD w INT;END IF;END $$",
+        "ALTER TABLE t VALIDATE CONSTRAINT k",
+        "DEALLOCATE ALL",
+        "CLOSE ALL",
+        "DISCARD PLANS",
+        "SET lock_timeout = 0",
+        "LISTEN x",
+    ],
+    end: "COMMIT",
+};
+
+const INNODB: Questions = Questions {
+    situations: &[
+        "a LOCK TABLES t READ",
+        "a LOCK TABLES t WRITE",
+        "a BEGIN; a UPDATE t SET v = 5 WHERE id = 1; c LOCK TABLES t READ",
+        "a BEGIN; a SELECT v FROM t WHERE id = 1; c LOCK TABLES t WRITE",
+        "a BEGIN; a SELECT v FROM t WHERE id = 1; c DROP TABLE t",
+        "a LOCK TABLES t READ; c UPDATE t SET v = 5 WHERE id = 1",
+        "a FLUSH TABLES WITH READ LOCK",
+    ],
+    statements: &[
+        "SELECT id FROM t WHERE id = 2 FOR UPDATE",
+        "SELECT id FROM t WHERE id = 2 LOCK IN SHARE MODE",
+        "DROP INDEX t_v ON t",
+        "ALTER TABLE o ADD FOREIGN KEY (id) REFERENCES t (id)",
+        "RENAME TABLE t TO u",
+        "RENAME TABLE t TO u, o TO t",
+        "LOCK TABLES t READ",
+        "LOCK TABLES t WRITE",
+        "TRUNCATE t",
+        "ANALYZE TABLE t",
+    ],
+    end: "COMMIT; UNLOCK TABLES",
+};
+
+const SQLITE: Questions = Questions {
+    situations: &["a BEGIN EXCLUSIVE", "a BEGIN; a ALTER TABLE t ADD w INT"],
+    statements: &[
+        "BEGIN IMMEDIATE",
+        "BEGIN EXCLUSIVE",
+        "CREATE INDEX IF NOT EXISTS t_v ON t (v)",
+        "DROP INDEX t_v",
+        "SELECT count(*) FROM sqlite_master",
+        "SELECT EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'u')",
+        "PRAGMA user_version",
+        "PRAGMA user_version = 7",
+    ],
+    end: "COMMIT",
+};
+
+/// What shows the locks and the snapshot that a transaction has been left with.
+const PROBES: [&str; 3] = [
+    "b SELECT v FROM t WHERE id = 1",
+    "b UPDATE t SET v = 9 WHERE id = 1; a SELECT v FROM t WHERE id = 1",
+    "b DROP TABLE t",
+];
+
+fn scripts(dialect: Dialect) -> Vec<String> {
+    let (own, begin) = match dialect {
+        Dialect::Postgres => (&POSTGRES, "BEGIN ISOLATION LEVEL REPEATABLE READ"),
+        Dialect::MySql | Dialect::MariaDb => (&INNODB, "BEGIN"),
+        Dialect::Sqlite => (&SQLITE, "BEGIN"),
+    };
+    let mut end = String::new();
+    for who in ['a', 'b', 'c'] {
+        for statement in own.end.split("; ") {
+            let _ = write!(end, "{who} {statement}; ");
+        }
+    }
+    end.push_str("c SELECT * FROM t ORDER BY 1; c SELECT * FROM u ORDER BY 1");
+    let mut scripts = Vec::new();
+    for statement in EVERYWHERE.statements.iter().chain(own.statements) {
+        for situation in EVERYWHERE.situations.iter().chain(own.situations) {
+            scripts.extend(['a', 'b'].map(|who| format!("{situation}; {who} {statement}; {end}")));
+        }
+        scripts.extend(PROBES.map(|probe| format!("a {begin}; a {statement}; {probe}; {end}")));
+    }
+    scripts
+}
+
+/// Of each statement, who is answered what before all are at rest again; `None` if something is refused.
+fn run(stage: &mut dyn Stage, script: &str) -> Result<Option<Vec<String>>, Failed> {
+    const NAMES: [&str; 3] = ["a", "b", "c"];
+    stage.reset(&[SETUP.to_owned()])?;
+    for name in NAMES {
+        stage.connect(name, None)?;
+    }
+    let mut waits = [false; NAMES.len()];
+    let mut lines = Vec::new();
+    for step in script.split("; ") {
+        let who = step.as_bytes()[0] - b'a';
+        if !std::mem::replace(&mut waits[usize::from(who)], true) {
+            let statement = Statement {
+                sql: step[2..].into(),
+                args: Vec::new(),
+                batch: false,
+            };
+            stage.send(SessionId(who), &statement)?;
+        }
+        let mut answers = Vec::new();
+        for completion in stage.settle(None)? {
+            let Answer::Exec(answer) = completion.answer else {
+                return Err("a statement was answered as a script".into());
+            };
+            let tag = answer
+                .as_ref()
+                .map(|reply| reply.tag.clone())
+                .unwrap_or_default();
+            let Some(line) = line_of(answer) else {
+                return Ok(None);
+            };
+            let who = usize::from(completion.session.0);
+            waits[who] = false;
+            answers.push(format!("{}: {tag} {line}", NAMES[who]));
+        }
+        answers.sort();
+        lines.push(answers.join(" and "));
+    }
+    Ok(Some(lines))
+}
+
+/// Compares one script in `every` so many.
+pub(crate) fn compare(mut pair: Pair, seed: u64, every: u64) -> Result<(), Failed> {
+    let scripts = scripts(pair.real.stage.dialect());
+    let chosen = scripts
+        .iter()
+        .skip((seed % every) as usize)
+        .step_by(every as usize);
+    let (count, mut differences) = (chosen.len(), Vec::new());
+    for script in chosen {
+        let Some(simulated) = run(&mut *pair.simulated.stage, script)? else {
+            pair.refused += 1;
+            continue;
+        };
+        let real = run(&mut *pair.real.stage, script)
+            .map_err(|why| format!("{script}: {why:?}"))?
+            .ok_or("the real database refuses nothing")?;
+        if let Some(at) = (0..real.len()).find(|at| real[*at] != simulated[*at]) {
+            let steps: Vec<_> = script.split("; ").take(at + 1).collect();
+            let (steps, real, simulated) = (steps.join("; "), &real[at], &simulated[at]);
+            differences.push(format!("{steps}\n  real: {real}\n  simulated: {simulated}"));
+        }
+    }
+    let summary = format!(
+        "{count} scripts, {} refused, {} differ",
+        pair.refused,
+        differences.len()
+    );
+    println!("{summary}");
+    match differences.is_empty() && pair.refused * 4 < count {
+        true => Ok(()),
+        false => Err(format!("{}\n{summary}", differences.join("\n")).into()),
+    }
+}
