@@ -135,15 +135,15 @@ fn both(
 }
 
 fn migration_tests(
-    name: &str,
+    name: &'static str,
     missing: bool,
     pair: impl Fn() -> Result<Pair, Failed> + Clone + Send + 'static,
 ) -> [Trial; 2] {
     both(
         format!("migrations::{name}"),
         missing,
-        (7, 1),
-        move |every, _| migrations::compare(pair()?, seed(), every),
+        (100, u64::MAX),
+        move |count, _| migrations::compare(name, pair()?, seed(), count),
     )
 }
 

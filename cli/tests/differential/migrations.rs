@@ -8,10 +8,11 @@ use rowlock_model::Dialect;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_scenarios::stage::{Answer, Stage};
 
+use crate::grammar::Numbers;
 use crate::pair::{Pair, line_of};
 
-const SETUP: &str = "CREATE TABLE t (id INT PRIMARY KEY, v INT); CREATE INDEX t_v ON t (v); \
-    CREATE TABLE o (id INT PRIMARY KEY); INSERT INTO t VALUES (1, 0), (2, 1)";
+const SETUP: &str = "CREATE TABLE t (id INT PRIMARY KEY, v INT, s VARCHAR(9)); CREATE INDEX t_v ON t (v); \
+    CREATE TABLE o (id INT PRIMARY KEY); INSERT INTO t VALUES (1, 0, 'x'), (2, 1, 'y')";
 
 /// What is asked of one kind of server, or of all.
 struct Questions {
@@ -34,8 +35,8 @@ const EVERYWHERE: Questions = Questions {
         "SELECT * FROM u",
         "UPDATE t SET v = 7 WHERE id = 2",
         "UPDATE t SET w = 7 WHERE id = 2",
-        "INSERT INTO t VALUES (3, 3)",
-        "INSERT INTO t VALUES (3, 3, 3)",
+        "INSERT INTO t VALUES (3, 3, 'z')",
+        "INSERT INTO t VALUES (3, 3, 'z', 3)",
         "INSERT INTO o VALUES (1)",
         "CREATE TABLE t (id INT)",
         "CREATE TABLE u (id INT)",
@@ -48,6 +49,7 @@ const EVERYWHERE: Questions = Questions {
         "CREATE INDEX i ON t (w)",
         "ALTER TABLE t ADD w INT",
         "ALTER TABLE t ADD v INT",
+        "ALTER TABLE t DROP COLUMN s",
         "ALTER TABLE t DROP COLUMN w",
         "ALTER TABLE t RENAME TO u",
         "ALTER TABLE t RENAME TO o",
@@ -72,6 +74,13 @@ const POSTGRES: Questions = Questions {
         "ALTER TABLE t ADD IF NOT EXISTS v INT",
         "CREATE INDEX IF NOT EXISTS t_v ON t (v)",
         "CREATE TABLE IF NOT EXISTS u (id INT)",
+        "ALTER TABLE t ALTER v TYPE BIGINT",
+        "ALTER TABLE t ALTER s TYPE VARCHAR(20)",
+        "ALTER TABLE t ALTER s TYPE VARCHAR(5)",
+        "ALTER TABLE t ADD w SERIAL",
+        "ALTER TABLE t ADD w BOOL DEFAULT (random() < 2)",
+        "ALTER TABLE t ADD w BOOL DEFAULT (now() IS NULL)",
+        "CREATE UNIQUE INDEX CONCURRENTLY i ON t (length(s))",
         "DROP INDEX t_v",
         "LOCK t IN SHARE MODE",
         "TRUNCATE t",
@@ -109,6 +118,15 @@ const INNODB: Questions = Questions {
         "SELECT id FROM t WHERE id = 2 LOCK IN SHARE MODE",
         "DROP INDEX t_v ON t",
         "ALTER TABLE o ADD FOREIGN KEY (id) REFERENCES t (id)",
+        "ALTER TABLE t ADD w INT DEFAULT 4 FIRST",
+        "ALTER TABLE t MODIFY v BIGINT",
+        "ALTER TABLE t MODIFY v INT NOT NULL",
+        "ALTER TABLE t MODIFY s VARCHAR(20)",
+        "ALTER TABLE t MODIFY s VARCHAR(200)",
+        "ALTER TABLE t MODIFY s VARCHAR(9) FIRST",
+        "ALTER TABLE t DROP PRIMARY KEY",
+        "ALTER TABLE t ENGINE = InnoDB",
+        "ALTER TABLE t ADD w INT, ALGORITHM = COPY",
         "RENAME TABLE t TO u",
         "RENAME TABLE t TO u, o TO t",
         "LOCK TABLES t READ",
@@ -160,6 +178,14 @@ fn scripts(dialect: Dialect) -> Vec<String> {
             scripts.extend(['a', 'b'].map(|who| format!("{situation}; {who} {statement}; {end}")));
         }
         scripts.extend(PROBES.map(|probe| format!("a {begin}; a {statement}; {probe}; {end}")));
+        let snapshot = format!("a {begin}; a SELECT * FROM o; b UPDATE t SET v = 9 WHERE id = 1");
+        scripts.push(format!(
+            "{snapshot}; b {statement}; a SELECT * FROM t ORDER BY id; {end}"
+        ));
+        let writer = "a BEGIN; a UPDATE t SET v = 5 WHERE id = 1";
+        scripts.push(format!(
+            "{writer}; b {statement}; c SELECT id FROM t WHERE id = 2; {end}"
+        ));
     }
     scripts
 }
@@ -205,35 +231,56 @@ fn run(stage: &mut dyn Stage, script: &str) -> Result<Option<Vec<String>>, Faile
     Ok(Some(lines))
 }
 
-/// Compares one script in `every` so many.
-pub(crate) fn compare(mut pair: Pair, seed: u64, every: u64) -> Result<(), Failed> {
-    let scripts = scripts(pair.real.stage.dialect());
-    let chosen = scripts
-        .iter()
-        .skip((seed % every) as usize)
-        .step_by(every as usize);
-    let (count, mut differences) = (chosen.len(), Vec::new());
-    for script in chosen {
-        let Some(simulated) = run(&mut *pair.simulated.stage, script)? else {
+/// Up to which statement the real database has to run a script to answer otherwise, and the two answers.
+fn difference(
+    real: &mut dyn Stage,
+    script: &str,
+    simulated: &[String],
+) -> Result<Option<(String, String)>, Failed> {
+    let mut found = None;
+    // Two who are let go at once may come in either order.
+    for _ in 0..3 {
+        let real = run(real, script)?.ok_or("a real database refuses nothing")?;
+        let Some(at) = (0..real.len()).find(|at| real[*at] != simulated[*at]) else {
+            return Ok(None);
+        };
+        let steps: Vec<_> = script.split("; ").take(at + 1).collect();
+        let answers = format!("  real: {}\n  simulated: {}", real[at], simulated[at]);
+        found = Some((steps.join("; "), answers));
+    }
+    Ok(found)
+}
+
+fn is_known(server: &str, steps: &str) -> bool {
+    let lines = include_str!("migrations-differs.txt").lines();
+    let mut known = lines.filter_map(|line| line.split_once(": "));
+    known.any(|(servers, known)| known == steps && servers.split(' ').any(|name| name == server))
+}
+
+/// Compares so many scripts, or all if there are fewer.
+pub(crate) fn compare(server: &str, mut pair: Pair, seed: u64, count: u64) -> Result<(), Failed> {
+    let mut scripts = scripts(pair.real.stage.dialect());
+    let count = scripts.len().min(count as usize);
+    let (mut numbers, mut known, mut differences) = (Numbers::new(seed), 0, Vec::new());
+    for _ in 0..count {
+        let script = scripts.swap_remove(numbers.next(scripts.len()));
+        let Some(simulated) = run(&mut *pair.simulated.stage, &script)? else {
             pair.refused += 1;
             continue;
         };
-        let real = run(&mut *pair.real.stage, script)
-            .map_err(|why| format!("{script}: {why:?}"))?
-            .ok_or("the real database refuses nothing")?;
-        if let Some(at) = (0..real.len()).find(|at| real[*at] != simulated[*at]) {
-            let steps: Vec<_> = script.split("; ").take(at + 1).collect();
-            let (steps, real, simulated) = (steps.join("; "), &real[at], &simulated[at]);
-            differences.push(format!("{steps}\n  real: {real}\n  simulated: {simulated}"));
+        match difference(&mut *pair.real.stage, &script, &simulated)? {
+            Some((steps, _)) if is_known(server, &steps) => known += 1,
+            Some((steps, answers)) => differences.push(format!("{steps}\n{answers}")),
+            None => {}
         }
     }
+    differences.sort();
     let summary = format!(
-        "{count} scripts, {} refused, {} differ",
-        pair.refused,
-        differences.len()
+        "{server}: {count} scripts, {} refused, {known} differ as known",
+        pair.refused
     );
     println!("{summary}");
-    match differences.is_empty() && pair.refused * 4 < count {
+    match differences.is_empty() && pair.refused * 10 < count {
         true => Ok(()),
         false => Err(format!("{}\n{summary}", differences.join("\n")).into()),
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 
+use super::algorithm::Algorithm;
 use super::database::InnoDb;
 use super::ddl::{add_foreign_key_indexes, exists};
 use super::handler::Handler;
@@ -17,6 +18,30 @@ use rowlock_loose::run::Executor;
 use rowlock_loose::store::store;
 use rowlock_loose::types::DeclaredType;
 
+/// Where the values of a column of the changed table come from.
+#[derive(Clone, PartialEq)]
+enum Source {
+    Column(usize),
+    Default(Value),
+}
+
+/// The indexes of a table, with the places that their columns have behind a change.
+fn moved(old: &Shape, sources: &[Source]) -> Shape {
+    let mut shape = old.clone();
+    for column in shape
+        .indexes
+        .iter_mut()
+        .flat_map(|index| &mut index.columns)
+    {
+        let place = sources
+            .iter()
+            .position(|source| *source == Source::Column(*column));
+        // A hidden key is behind the others.
+        *column = place.unwrap_or(sources.len());
+    }
+    shape
+}
+
 impl InnoDb {
     pub(super) fn alter(
         &mut self,
@@ -27,7 +52,8 @@ impl InnoDb {
         let mut old = self.store.shape(table.id);
         let mut new = Table::clone(table);
         let mut rows = self.rows_of(&old);
-        let mut rebuilt = false;
+        let mut rebuilt = self.algorithm(session, table, actions) > Algorithm::Keep;
+        let mut sources: Vec<Source> = (0..table.columns.len()).map(Source::Column).collect();
         let mut next_number = None;
         for action in actions {
             match action {
@@ -35,13 +61,13 @@ impl InnoDb {
                     let at = at.unwrap_or(new.columns.len());
                     let value = self.default_of(session, column)?;
                     change_rows(&mut rows, |values| values.insert(at, value.clone()));
-                    rebuilt = true;
+                    sources.insert(at, Source::Default(value));
                 }
                 Alter::DropColumn(at) => {
                     change_rows(&mut rows, |values| {
                         values.remove(*at);
                     });
-                    rebuilt = true;
+                    sources.remove(*at);
                 }
                 Alter::ChangeColumn(at, column) => {
                     for (row, _) in &mut rows {
@@ -50,23 +76,21 @@ impl InnoDb {
                         values[*at] = store(column, values[*at].clone(), true, 1, dialect)?;
                         *row = values.into();
                     }
-                    rebuilt = true;
                 }
                 Alter::MoveColumn { from, to } => {
                     change_rows(&mut rows, |values| {
                         let value = values.remove(*from);
                         values.insert(*to, value);
                     });
-                    rebuilt = true;
+                    let source = sources.remove(*from);
+                    sources.insert(*to, source);
                 }
                 Alter::AddIndex(index) => {
                     if new.index(&index.name).is_some() {
                         let message = format!("Duplicate key name '{}'", index.name);
                         return Err(super::errors::mysql(1061, "42000", message));
                     }
-                    rebuilt |= index.primary;
                 }
-                Alter::DropIndex(at) => rebuilt |= new.indexes[*at].primary,
                 Alter::RenameIndex(at, name) => {
                     // It stays the same index, also for older snapshots.
                     let mut renamed = Shape::clone(&old);
@@ -88,6 +112,7 @@ impl InnoDb {
                     }
                 }
                 Alter::RenameColumn(..)
+                | Alter::DropIndex(_)
                 | Alter::SetDefault(..)
                 | Alter::AddForeignKey(_)
                 | Alter::DropForeignKey(_) => {}
@@ -95,16 +120,16 @@ impl InnoDb {
                     next_number = value.parse().ok();
                 }
                 Alter::Option(name, _)
-                    if ["force", "optimize"]
-                        .iter()
-                        .any(|known| name.eq_ignore_ascii_case(known)) =>
-                {
-                    rebuilt = true;
-                }
-                Alter::Option(name, _)
-                    if ["engine", "algorithm", "lock", "comment"]
-                        .iter()
-                        .any(|known| name.eq_ignore_ascii_case(known)) => {}
+                    if [
+                        "force",
+                        "optimize",
+                        "engine",
+                        "algorithm",
+                        "lock",
+                        "comment",
+                    ]
+                    .iter()
+                    .any(|known| name.eq_ignore_ascii_case(known)) => {}
                 Alter::Option(name, _) => {
                     return Err(DbError::unsupported(format!("ALTER TABLE .. {name}"), None));
                 }
@@ -157,7 +182,8 @@ impl InnoDb {
             return Ok(());
         }
         let new = Arc::new(new);
-        self.put_table(&new, Some(&old), rows)?;
+        self.put_table(&new, Some(&moved(&old, &sources)), rows)?;
+        self.move_columns(&old, &sources);
         let shape = self.store.shape(id);
         for index in &old.indexes {
             if !shape.indexes.iter().any(|i| i.id == index.id) {
@@ -168,6 +194,29 @@ impl InnoDb {
             self.store.set_next_number(id, next);
         }
         Ok(())
+    }
+
+    /// Gives every version of every row the new columns. Other indexes have only their own.
+    fn move_columns(&mut self, old: &Shape, sources: &[Source]) {
+        let width = old.table.columns.len();
+        if sources.iter().cloned().eq((0..width).map(Source::Column)) {
+            return;
+        }
+        let index = old.clustered().id;
+        let records = self.store.records(index).iter();
+        let records: Vec<_> = records
+            .map(|(key, record)| (key.clone(), record.clone()))
+            .collect();
+        for (key, mut record) in records {
+            for version in record.older.iter_mut().chain([&mut record.newest]) {
+                let values = sources.iter().map(|source| match source {
+                    Source::Column(at) => &version.row[*at],
+                    Source::Default(value) => value,
+                });
+                version.row = values.chain(&version.row[width..]).cloned().collect();
+            }
+            self.store.put_record(index, key, record);
+        }
     }
 
     /// Rows that are there already have taken the first hidden row numbers.

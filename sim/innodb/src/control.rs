@@ -568,6 +568,15 @@ impl InnoDb {
             (Arc::clone(name), mode)
         };
         let mut locks: Vec<_> = wanted.iter().map(|(n, write)| asked(n, *write)).collect();
+        if is_mariadb {
+            // It opens a table as a reader before it shuts writers out.
+            let read = wanted.iter().filter(|(_, write)| !**write);
+            let opened: Vec<_> = read
+                .map(|(name, _)| (Arc::clone(name), MetaMode::SharedRead))
+                .collect();
+            locks.extend(opened);
+            locks.sort();
+        }
         for (name, mode) in others {
             let write = mode > MetaMode::SharedRead;
             locks.push(match is_mariadb {

@@ -10,6 +10,7 @@ use rowlock_model::{DbError, Reply, Row, Value};
 
 use super::database::InnoDb;
 use super::errors;
+use super::open::new_parents;
 use super::records::{Record, Version, Writer};
 use super::run::Run;
 use super::session::Told;
@@ -30,6 +31,7 @@ impl InnoDb {
     ) -> Result<Reply, Halt> {
         self.open_to_change(session, ddl, planned, run)?;
         self.store.check_relatives(session, ddl)?;
+        self.check_parents(session, ddl)?;
         if let Ddl::CreateTable {
             table,
             rows: Some(query),
@@ -88,7 +90,47 @@ impl InnoDb {
         }
     }
 
-    /// How many rows a change of a temporary table has copied: all, as it is always made anew.
+    /// The tables that new foreign keys refer to must be there, if they are checked.
+    fn check_parents(&self, session: SessionId, ddl: &Ddl) -> Result<(), DbError> {
+        let child = match ddl {
+            Ddl::CreateTable { table, .. }
+                if !table.temporary && !self.is_there(session, table) =>
+            {
+                &table.name
+            }
+            Ddl::AlterTable { table, .. } => &table.name,
+            _ => return Ok(()),
+        };
+        let is_missing =
+            |parent: &Arc<str>| parent != child && self.store.schema().table(parent).is_none();
+        let checks = self.store.session(session).settings.foreign_keys;
+        let Some(parent) = new_parents(ddl)
+            .into_iter()
+            .find(is_missing)
+            .filter(|_| checks)
+        else {
+            return Ok(());
+        };
+        Err(if self.store.flavour.is_mariadb() {
+            let why = "errno: 150 \"Foreign key constraint is incorrectly formed\"";
+            errors::mysql(
+                1005,
+                "HY000",
+                format!(
+                    "Can't create table `{}`.`{child}` ({why})",
+                    self.store.database
+                ),
+            )
+        } else {
+            errors::mysql(
+                1824,
+                "HY000",
+                format!("Failed to open the referenced table '{parent}'"),
+            )
+        })
+    }
+
+    /// How many rows a change has copied: all or none. A temporary table is always made anew.
     fn copied_rows(&self, session: SessionId, ddl: &Ddl) -> u64 {
         let table = match ddl {
             Ddl::AlterTable { table, actions } => {
@@ -108,8 +150,14 @@ impl InnoDb {
             } => Some((table, &table.name)),
             _ => None,
         };
-        let temporary = table.filter(|(table, _)| table.temporary);
-        let shape = temporary.and_then(|(_, name)| self.store.schema().temporary(session, name));
+        let shape = table.and_then(|(table, name)| match table.temporary {
+            true => self.store.schema().temporary(session, name),
+            false => self
+                .store
+                .schema()
+                .table(name)
+                .filter(|_| self.copies(session, ddl)),
+        });
         shape.map_or(0, |shape| self.rows_of(shape).len() as u64)
     }
 
@@ -381,9 +429,7 @@ impl InnoDb {
         rows: Vec<(Row, u64)>,
     ) -> Result<(), DbError> {
         // A snapshot that exists already is older than the index.
-        let counters = self.store.world.counters_mut();
-        counters.commit += 1;
-        let created = counters.commit;
+        let created = self.store.world.counters().commit + 1;
         let mut fresh: Vec<IndexId> = Vec::new();
         let count = table.indexes.len() + 1;
         let ids: Vec<IndexId> = (0..count).map(|_| self.next_index()).collect();
@@ -394,6 +440,8 @@ impl InnoDb {
             id
         });
         for id in &fresh {
+            // Only now: a commit that leaves nothing would tell read views apart that see the same.
+            self.store.world.counters_mut().commit = created;
             self.store.create_index(table.id, *id);
         }
         if old.is_none() {

@@ -505,7 +505,7 @@ impl Storage for Handler<'_> {
             panic!("the journal has {entry:?} where a row is inserted")
         };
         self.run.numbers.is_kept = kind < 2;
-        if number != 0 && kind < 2 && self.run.insert_id.is_none() {
+        if number != 0 && kind < 2 && !std::mem::replace(&mut self.run.has_drawn_id, true) {
             self.run.insert_id = Some(number as i64);
         }
         if kind < 2 {

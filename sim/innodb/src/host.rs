@@ -221,7 +221,9 @@ impl Handler<'_> {
             }
             F::LastInsertId => match args.first() {
                 Some(value) => {
-                    self.run.insert_id = value.as_int();
+                    if !self.run.has_drawn_id {
+                        self.run.insert_id = value.as_int();
+                    }
                     value.clone()
                 }
                 None => Value::Int(self.store.session(session).last_insert_id),

@@ -15,6 +15,7 @@
 //! | Procedures, functions, triggers? | [`program`] |
 
 pub mod access;
+mod algorithm;
 mod alter;
 mod audit;
 pub mod catalog;

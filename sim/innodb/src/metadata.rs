@@ -27,6 +27,8 @@ pub enum MetaMode {
     SharedUpgradable,
     /// `LOCK TABLES .. READ`.
     SharedReadOnly,
+    /// `ALTER TABLE` while it copies the table.
+    SharedNoWrite,
     /// `LOCK TABLES .. WRITE`.
     SharedNoReadWrite,
     /// Changes the schema.
@@ -42,6 +44,7 @@ impl MetaMode {
             MetaMode::SharedRead => "SHARED_READ",
             MetaMode::SharedWrite => "SHARED_WRITE",
             MetaMode::SharedReadOnly => "SHARED_READ_ONLY",
+            MetaMode::SharedNoWrite => "SHARED_NO_WRITE",
             MetaMode::SharedNoReadWrite => "SHARED_NO_READ_WRITE",
             MetaMode::Exclusive => "EXCLUSIVE",
         }
@@ -49,12 +52,14 @@ impl MetaMode {
 
     fn conflicts(self, other: MetaMode) -> bool {
         use MetaMode::{
-            Exclusive, Shared, SharedNoReadWrite, SharedReadOnly, SharedUpgradable, SharedWrite,
+            Exclusive, Shared, SharedNoReadWrite, SharedNoWrite, SharedReadOnly, SharedUpgradable,
+            SharedWrite,
         };
         match (self.min(other), self.max(other)) {
             (Shared, stronger) => stronger == Exclusive,
             (_, Exclusive | SharedNoReadWrite)
             | (SharedWrite, SharedReadOnly)
+            | (SharedWrite | SharedUpgradable | SharedNoWrite, SharedNoWrite)
             | (SharedUpgradable, SharedUpgradable) => true,
             _ => false,
         }
@@ -67,6 +72,7 @@ impl MetaMode {
         match other {
             Exclusive => self != Exclusive,
             SharedNoReadWrite => matches!(self, SharedRead | SharedWrite | SharedReadOnly),
+            MetaMode::SharedNoWrite => self == SharedWrite,
             SharedWrite => self == SharedReadOnly,
             _ => false,
         }

@@ -42,7 +42,7 @@ fn each(tables: impl IntoIterator<Item = Arc<str>>, mode: MetaMode) -> Vec<Wante
 }
 
 /// The tables that the new foreign keys of a change refer to.
-fn new_parents(ddl: &Ddl) -> Vec<Arc<str>> {
+pub(super) fn new_parents(ddl: &Ddl) -> Vec<Arc<str>> {
     let added = |action: &Alter| match action {
         Alter::AddForeignKey(key) => Some(Arc::clone(&key.parent)),
         _ => None,
@@ -187,7 +187,22 @@ impl InnoDb {
             }
             _ => {}
         }
+        if let Ddl::AlterTable { table, actions } = ddl
+            && !table.temporary
+        {
+            let names = actions.iter().filter_map(|action| match action {
+                Alter::Rename(name) => Some(Arc::clone(name)),
+                _ => None,
+            });
+            self.lock_each(session, &each(names, MetaMode::Exclusive), true)?;
+        }
         if !is_settled {
+            // By name, so that two such statements do not wait for each other.
+            tables.sort();
+            if self.copies(session, ddl) {
+                let still = tables.iter().cloned().chain(new_parents(ddl));
+                self.lock_each(session, &each(still, MetaMode::SharedNoWrite), true)?;
+            }
             if self.store.flavour.locks_parents() {
                 tables.extend(self.store.children_of_altered(ddl));
                 tables.extend(new_parents(ddl));

@@ -74,6 +74,8 @@ impl Store {
         if waited || nothing || self.holds(session, index, pos, mode) {
             return Ok(());
         }
+        // That nothing lies before it has decided where the scan pauses.
+        self.reads_newest(index.id, pos);
         cursor.passed = Passed::Place;
         Err(ScanStop::Paused(self.place_name(&plan.shape, index, pos)))
     }

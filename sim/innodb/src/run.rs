@@ -96,6 +96,8 @@ pub struct Run {
     pub has_tables: bool,
     /// `LAST_INSERT_ID` as the statement has set it.
     pub insert_id: Option<i64>,
+    /// That is the automatic number of a row that it has inserted, which counts before any `LAST_INSERT_ID(n)`.
+    pub has_drawn_id: bool,
     /// The automatic numbers that it has reserved.
     pub numbers: Numbers,
     /// The automatic column of the row written last. It follows from the journal.
@@ -183,6 +185,7 @@ impl Run {
             changes: None,
             has_tables: false,
             insert_id: None,
+            has_drawn_id: false,
             numbers: Numbers::default(),
             written_number: None,
             warnings: Vec::new(),
@@ -325,7 +328,7 @@ impl Run {
         self.start_micros.hash(digest);
         self.changes.hash(digest);
         self.has_tables.hash(digest);
-        self.insert_id.hash(digest);
+        (self.insert_id, self.has_drawn_id).hash(digest);
         self.numbers.hash(digest);
         if let Some(dynamic) = &self.dynamic {
             dynamic.hash(digest);

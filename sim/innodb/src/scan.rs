@@ -201,7 +201,13 @@ impl Store {
                 cursor.met_end = false;
                 continue;
             }
-            let Some(pos) = self.place(plan, range, cursor) else {
+            let pos = self.place(plan, range, cursor);
+            if plan.lock.is_some() && plan.reverse_in(range) && self.world.footprint.is_on() {
+                // It comes through the gap of the place behind, which an earlier step may have looked at.
+                let behind = self.place_behind(plan, pos.as_ref());
+                self.reads_newest(plan.index_shape().id, &behind);
+            }
+            let Some(pos) = pos else {
                 self.lock_start_of_reverse(session, plan, range, cursor, None)?;
                 cursor.at = At::End;
                 continue;
@@ -358,6 +364,19 @@ impl Store {
         }
     }
 
+    /// The place from which a scan backwards comes to this one, or to its end.
+    fn place_behind(&self, plan: &Plan, pos: Option<&Pos>) -> Pos {
+        let records = self.records(plan.index_shape().id);
+        match pos {
+            Some(Pos::Record(key)) => records.successor(key),
+            Some(Pos::Supremum) => Pos::Supremum,
+            None => match records.first(Bound::Unbounded) {
+                Some((key, _)) => Pos::Record(key.clone()),
+                None => Pos::Supremum,
+            },
+        }
+    }
+
     /// A scan backwards from a key locks the gap behind its first record, or in front of all records if
     /// it has none.
     fn lock_start_of_reverse(
@@ -372,15 +391,7 @@ impl Store {
             return Ok(());
         }
         let index = plan.index_shape();
-        let records = self.records(index.id);
-        let behind = match first {
-            Some(Pos::Record(key)) => records.successor(key),
-            _ => match records.first(Bound::Unbounded) {
-                Some((key, _)) => Pos::Record(key.clone()),
-                None => Pos::Supremum,
-            },
-        };
-        let behind = &behind;
+        let behind = &self.place_behind(plan, first);
         self.reads_newest(index.id, behind);
         if let Some(mode) = plan.lock.filter(|_| self.locks_gaps(session)) {
             let span = Span::Gap;

@@ -30,17 +30,21 @@ impl Store {
         }
     }
 
-    /// Waits as `CREATE INDEX CONCURRENTLY` does: before and after it reads the table for the transactions
-    /// that write there, and in the end for those that still have a snapshot, whatever they read. Each time
-    /// for those that there are when it begins to.
+    /// One wait of `CREATE INDEX CONCURRENTLY`: for the transactions that write to the table when it begins to, or,
+    /// with `reads`, for those that have a snapshot then, whatever they read.
     ///
     /// # Errors
     /// [`Stop::Wait`], and those of the wait.
     ///
     /// # Panics
     /// If the journal has something else here.
-    pub(super) fn outlast_others(&mut self, run: &mut Run, table: RelId) -> Result<(), Stop> {
-        let stays = |store: &Self, other: SessionId, reads: bool| {
+    pub(super) fn outlast_others(
+        &mut self,
+        run: &mut Run,
+        table: RelId,
+        reads: bool,
+    ) -> Result<(), Stop> {
+        let stays = |store: &Self, other: SessionId| {
             let modes = store.modes_listed(other, Tag::Relation(table));
             let xact = store.xact(other);
             xact.is_open()
@@ -55,36 +59,34 @@ impl Store {
         };
         let own = run.session;
         self.view_is_read();
-        for reads in [false, false, true] {
-            let listed = run.once_value(|| {
-                let others = self.sessions().filter(|other| *other != own);
-                let listed = others.filter(|other| stays(self, *other, reads));
-                Ok(Value::text(
-                    listed.map(|other| char::from(other.0)).collect::<String>(),
-                ))
-            })?;
-            if run.replay().is_some() {
-                continue;
-            }
-            match run.take_suspended()? {
-                None => {}
-                Some(Suspended::Unique(_)) => {
-                    self.finish_wait(run.session);
-                }
-                Some(other) => panic!("{other:?} is suspended where an index waits for others"),
-            }
-            let Value::Text(listed) = listed else {
-                panic!("the journal has {listed:?} where sessions are listed")
-            };
-            let listed = listed.chars().filter_map(|c| u8::try_from(c).ok());
-            for other in listed.map(SessionId) {
-                if stays(self, other, reads) {
-                    self.wait_for_transaction(run.session, other);
-                    return Err(run.suspend(Suspended::Unique(UniqueState)));
-                }
-            }
-            run.record(Entry::Done);
+        let listed = run.once_value(|| {
+            let others = self.sessions().filter(|other| *other != own);
+            let listed = others.filter(|other| stays(self, *other));
+            Ok(Value::text(
+                listed.map(|other| char::from(other.0)).collect::<String>(),
+            ))
+        })?;
+        if run.replay().is_some() {
+            return Ok(());
         }
+        match run.take_suspended()? {
+            None => {}
+            Some(Suspended::Unique(_)) => {
+                self.finish_wait(run.session);
+            }
+            Some(other) => panic!("{other:?} is suspended where an index waits for others"),
+        }
+        let Value::Text(listed) = listed else {
+            panic!("the journal has {listed:?} where sessions are listed")
+        };
+        let listed = listed.chars().filter_map(|c| u8::try_from(c).ok());
+        for other in listed.map(SessionId) {
+            if stays(self, other) {
+                self.wait_for_transaction(run.session, other);
+                return Err(run.suspend(Suspended::Unique(UniqueState)));
+            }
+        }
+        run.record(Entry::Done);
         Ok(())
     }
 

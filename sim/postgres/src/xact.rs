@@ -759,22 +759,14 @@ impl Store {
         }
     }
 
-    /// The digests of those who wait name versions by rank and transactions by level: both may have
-    /// changed.
-    #[inline]
+    /// The digests of those who wait, pause or sleep in a statement name versions by rank and transactions by
+    /// level: both may have changed.
     pub(super) fn touch_waiters(&mut self) {
-        if self.world.counters().waiting == 0 {
-            return;
-        }
-        self.touch_each_waiter();
-    }
-
-    #[inline(never)]
-    fn touch_each_waiter(&mut self) {
-        for session in self.sessions() {
-            let Some(wait) = self.xact(session).wait else {
+        for session in (0..self.session_count()).map(SessionId) {
+            let wait = self.xact(session).wait;
+            if wait.is_none() && self.session(session).flight.is_none() {
                 continue;
-            };
+            }
             // Row queues are held only by those who wait for the row's holders.
             let levels = self.xact(session).levels.iter();
             let queues = levels
@@ -782,7 +774,7 @@ impl Store {
                 .filter_map(|(tag, _)| matches!(tag, Tag::Tuple(..)).then_some(Key::Lock(*tag)));
             let mut keys: Vec<Key> = queues.collect();
             keys.extend([Key::Xact(session), Key::Session(session)]);
-            keys.push(Key::Lock(wait.tag));
+            keys.extend(wait.map(|wait| Key::Lock(wait.tag)));
             for key in keys {
                 if let Some(slot) = self.world.find(key) {
                     self.world.touch(slot);

@@ -555,6 +555,7 @@ impl<D: Database> Explorer<D> {
                     violation: Some((violation.property, violation.detail)),
                     ..Replayed::default()
                 },
+                Verdict::Unsupported(what) => return Err(ExploreError::Unsupported(*what)),
                 _ => Replayed::default(),
             }),
         }

@@ -24,7 +24,7 @@ use crate::database::{Answer, Database};
 use crate::trace::{Detail, Trace};
 
 /// Transitions between two reports.
-const REPORT_EVERY: u64 = 8_192;
+const REPORT_EVERY: u64 = 1_024;
 
 /// An edge of the graph.
 #[derive(Clone, Copy, Debug)]

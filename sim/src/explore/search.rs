@@ -46,7 +46,7 @@ impl Progress {
 pub type OnProgress<'a> = dyn FnMut(&Progress) -> ControlFlow<String> + 'a;
 
 /// Transitions between two reports.
-const REPORT_EVERY: u64 = 8_192;
+const REPORT_EVERY: u64 = 1_024;
 
 /// States explored beyond the first violation, at least, to find a smaller schedule.
 const BEYOND_VIOLATION: u64 = 400_000;

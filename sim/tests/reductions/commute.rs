@@ -14,7 +14,7 @@ use super::{rng, rng_of_innodb, rng_of_sqlite, rng_of_the_long_tests};
 /// States of one program that are looked at.
 const STATES_MAX: usize = 300;
 
-fn commutes(subject: &impl Subject) -> Result<(), String> {
+pub(crate) fn commutes(subject: &impl Subject) -> Result<(), String> {
     let found = subject.explorer().undeclared_dependence(STATES_MAX);
     match found.map_err(|error| error.to_string())? {
         Some(dependence) => Err(dependence.to_string()),

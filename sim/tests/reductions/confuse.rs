@@ -13,7 +13,7 @@ use super::{rng, rng_of_innodb, rng_of_sqlite, rng_of_the_long_tests};
 /// States of one program that are looked at.
 const STATES_MAX: usize = 300;
 
-fn is_one(subject: &impl Subject) -> Result<(), String> {
+pub(crate) fn is_one(subject: &impl Subject) -> Result<(), String> {
     let found = subject.explorer().confused_states(STATES_MAX);
     match found.map_err(|error| error.to_string())? {
         Some(confusion) => Err(confusion.to_string()),
@@ -141,4 +141,20 @@ fn what_a_commit_has_made_counts_wherever_it_lies() {
     ];
     const UPDATE: &str = "UPDATE a SET v = v + 1 WHERE id = 1";
     check_serializable(&[DELETES, DELETES, &["BEGIN", UPDATE, UPDATE, "COMMIT"]]);
+}
+
+/// An error that names the pivot by its transaction id would tell in which order ids were handed out.
+#[test]
+fn no_answer_shows_a_transaction_id_that_is_no_part_of_the_state() {
+    const SKEWS: &[&str] = &[
+        "BEGIN",
+        "SELECT v FROM b WHERE id = 1",
+        "UPDATE a SET v = 1 WHERE id = 1",
+        "COMMIT",
+    ];
+    const WRITES: &[&str] = &[
+        "UPDATE b SET v = v + 1 WHERE v < 1",
+        "INSERT INTO a VALUES (2, 0) ON CONFLICT (id) DO UPDATE SET v = 1",
+    ];
+    check_serializable(&[SKEWS, SKEWS, WRITES]);
 }

@@ -11,6 +11,7 @@ mod guarantees;
 mod programs;
 mod rare;
 mod registers;
+mod rows;
 mod runs;
 
 use proptest::strategy::{Strategy, ValueTree};

@@ -46,7 +46,13 @@ impl Lowering<'_> {
             .map_or_else(|| table.name.clone(), |a| a.name.clone());
         let own = self.table_entry(&table, alias, insert.table.name.at);
         let touched = std::mem::take(&mut self.tables);
-        let mut source = self.insert_source(insert, &table, width, &own)?;
+        let source = self.insert_source(insert, &table, width, &own);
+        let read = std::mem::replace(&mut self.tables, touched);
+        let reads_target = read.iter().any(|(used, _)| used.id == table.id);
+        for (table, what) in &read {
+            self.touch(table, *what);
+        }
+        let mut source = source?;
         if let InsertSource::Values(rows) = &mut source
             && !self.is_sqlite()
         {
@@ -55,11 +61,6 @@ impl Lowering<'_> {
                     literal_for(&table.columns[*column].ty, value);
                 }
             }
-        }
-        let read = std::mem::replace(&mut self.tables, touched);
-        let reads_target = read.iter().any(|(used, _)| used.id == table.id);
-        for (table, what) in &read {
-            self.touch(table, *what);
         }
         self.level().range.push(own);
         let mut new = self.table_entry(&table, "excluded".into(), insert.table.name.at);

@@ -178,6 +178,24 @@ pub(super) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
     }
 }
 
+/// Whether the server writes the whole table anew for an action (manual, `ALTER TABLE`, "Notes").
+fn rewrites(action: &AlterTable) -> bool {
+    match action {
+        AlterTable::SetType { value, .. } => value.is_some(),
+        AlterTable::AddColumn { column, .. } => differs_by_row(column),
+        _ => false,
+    }
+}
+
+/// Whether a new column has a value of its own in each row.
+fn differs_by_row(column: &Column) -> bool {
+    column.generated.is_some()
+        || column
+            .default
+            .as_ref()
+            .is_some_and(super::walk::is_volatile)
+}
+
 /// The default partition of a table: what belongs to it changes with every other partition.
 fn default_partition(schema: &Schema, parent: RelId) -> Option<(RelId, LockMode)> {
     let mut partitions = schema.tables.values();
@@ -252,7 +270,7 @@ impl Exec<'_> {
                 if !self.exists_already(&table.schema, &index.name, *if_not_exists)? {
                     self.claim_name(NewName::Relation(&table.schema, &index.name))?;
                     if *concurrently {
-                        self.begin_index(table.id, &index.name)?;
+                        self.begin_index(table.id, index)?;
                     }
                     let mut table = Table::clone(&self.table(table.id));
                     table.forget_unfinished(&index.name);
@@ -349,6 +367,9 @@ impl Exec<'_> {
                 for action in actions {
                     let table = Table::clone(&self.table(table.id));
                     self.alter(table, action)?;
+                }
+                if actions.iter().any(rewrites) {
+                    self.write_anew(table.id)?;
                 }
             }
             Ddl::DropTables {
@@ -522,16 +543,26 @@ impl Exec<'_> {
 
     /// The first part of `CREATE INDEX CONCURRENTLY`, which is committed before the others and stays if
     /// they fail; and its waits.
-    fn begin_index(&mut self, table: RelId, name: &Arc<str>) -> Result<(), Stop> {
+    fn begin_index(&mut self, table: RelId, index: &Index) -> Result<(), Stop> {
         let mut begun = Table::clone(&self.table(table));
         self.run.once(|| {
-            begun.unfinished.push(Arc::clone(name));
+            begun.unfinished.push(Arc::clone(&index.name));
             let edit = Edit::Table(Arc::new(begun));
             self.store.catalog_mut().publish(&edit);
             Ok(Entry::Done)
         })?;
         self.see_schema();
-        self.store.outlast_others(self.run, table)
+        self.store.outlast_others(self.run, table, false)?;
+        if !self.run.is_replaying() {
+            // The server builds it here.
+            self.check_unique(&self.table(table), index)?;
+        }
+        self.store.outlast_others(self.run, table, false)?;
+        self.store.outlast_others(self.run, table, true)?;
+        // The server would have refused the row, not the index.
+        let what = "a duplicate key that is written while CREATE UNIQUE INDEX CONCURRENTLY waits";
+        let unique = self.check_unique(&self.table(table), index);
+        unique.map_err(|_| DbError::unsupported(what, None).into())
     }
 
     /// 42P07, or the notice of `IF NOT EXISTS`.
@@ -683,30 +714,14 @@ impl Exec<'_> {
         self.store
             .create_index(self.session, shape(table.id, &index));
         self.note(Tag::Relation(index.id), LockMode::AccessExclusive);
-        let mut live: Vec<Vec<Value>> = Vec::new();
+        self.check_unique(table, &index)?;
         let items = self.store.scan(table.id);
         for &version in items.iter() {
             let row = Row::clone(self.store.row(version));
             let Some(key) = self.index_key(&index, &row, NOWHERE)? else {
                 continue;
             };
-            if index.unique
-                && self.store.live(Some(self.session), version)
-                && !key.iter().any(Value::is_null)
-            {
-                live.push(key.to_vec());
-            }
             self.store.index_build(index.id, key, version);
-        }
-        live.sort_by_key(|key| super::order::Group(key.clone()));
-        let twice = live.windows(2).find(|w| {
-            w[0].iter()
-                .zip(&w[1])
-                .all(|(a, b)| compare_values(a, b).is_eq())
-        });
-        if let Some(twice) = twice {
-            let (columns, values) = shown_key(table, &index, &twice[0]);
-            return Err(errors::unique_build(&index.name, &columns, &values).into());
         }
         if let IndexMethod::Hash { buckets } = &mut index.method {
             let last = items.last().map(|version| self.store.place_of(*version).0);
@@ -727,6 +742,32 @@ impl Exec<'_> {
             });
         }
         table.indexes.push(index);
+        Ok(())
+    }
+
+    /// 23505 if an index is to be unique and the rows that there are have one of its keys twice.
+    fn check_unique(&mut self, table: &Table, index: &Index) -> Result<(), Stop> {
+        if !index.unique {
+            return Ok(());
+        }
+        let mut live: Vec<Vec<Value>> = Vec::new();
+        for (_, row) in self.live_rows(table.id) {
+            let key = self.index_key(index, &row, NOWHERE)?;
+            live.extend(
+                key.filter(|key| !key.iter().any(Value::is_null))
+                    .map(|key| key.to_vec()),
+            );
+        }
+        live.sort_by_key(|key| super::order::Group(key.clone()));
+        let twice = live.windows(2).find(|w| {
+            w[0].iter()
+                .zip(&w[1])
+                .all(|(a, b)| compare_values(a, b).is_eq())
+        });
+        if let Some(twice) = twice {
+            let (columns, values) = shown_key(table, index, &twice[0]);
+            return Err(errors::unique_build(&index.name, &columns, &values).into());
+        }
         Ok(())
     }
 
@@ -851,7 +892,9 @@ impl Exec<'_> {
                 value,
                 default,
             } => {
-                self.set_type(&mut table, *column, value)?;
+                if let Some(value) = value {
+                    self.set_type(&mut table, *column, value)?;
+                }
                 table.columns[*column].declared = *declared;
                 table.columns[*column].default = default.clone();
             }
@@ -918,6 +961,10 @@ impl Exec<'_> {
         for &version in items.iter() {
             let row = Row::clone(self.store.row(version));
             let value = match (&column.generated, &column.default) {
+                // The table is written anew, without this one.
+                _ if differs_by_row(column) && !self.store.live(Some(self.session), version) => {
+                    Value::Null
+                }
                 (Some(generated), _) => self.of_row(generated, &row, NOWHERE)?,
                 (None, Some(default)) => self.evaluate(default, &[], NOWHERE)?,
                 (None, None) => Value::Null,
@@ -968,12 +1015,6 @@ impl Exec<'_> {
         column: usize,
         value: &expr::Expr,
     ) -> Result<(), Stop> {
-        // On the server the table is empty for snapshots that are older than its new rows.
-        let mut others = self.store.sessions().filter(|s| *s != self.session);
-        if others.any(|other| !self.store.xact(other).snapshots.is_empty()) {
-            let what = "another type of a column while a transaction keeps its snapshot";
-            return Err(DbError::unsupported(what, None).into());
-        }
         let items = self.store.scan(table.id);
         let mut rows = Vec::with_capacity(items.len());
         for &version in items.iter() {
@@ -988,6 +1029,25 @@ impl Exec<'_> {
         }
         let mut rows = rows.into_iter();
         self.store.rewrite(self.session, table.id, |_| rows.next());
+        Ok(())
+    }
+
+    /// The rows of a table become rows of this transaction: for older snapshots the table is empty (manual, "Caveats" of
+    /// MVCC).
+    fn write_anew(&mut self, table: RelId) -> Result<(), Stop> {
+        let table = self.table(table);
+        let rows = self.live_rows(table.id);
+        self.store.truncate(self.session, &self.snapshot, table.id);
+        for (_, row) in rows {
+            let version = self
+                .store
+                .insert(self.run, &self.snapshot, table.id, Row::clone(&row));
+            for index in &table.indexes {
+                if let Some(key) = self.index_key(index, &row, NOWHERE)? {
+                    self.store.index_build(index.id, key, version);
+                }
+            }
+        }
         Ok(())
     }
 

@@ -25,7 +25,11 @@ impl Store {
             }
             let pivot = self.ssi().find(writer);
             if pivot.is_prepared() {
-                let xid = pivot.xid.map_or(0, |xid| xid.0);
+                // Unless some program sees transaction ids, they are no part of the state, and no answer may depend on them.
+                let xid = pivot
+                    .xid
+                    .filter(|_| self.world.is_exact())
+                    .map_or(0, |xid| xid.0);
                 return Err(errors::serialization_old_pivot(xid));
             }
             self.ssi_mut().find_mut(writer).doomed = true;

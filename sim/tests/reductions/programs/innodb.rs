@@ -55,6 +55,7 @@ fn read() -> impl Strategy<Value = String> {
         1 => table().prop_map(|t| format!("SELECT count(*) FROM {t} WHERE v > 0")),
         2 => (row(), strength).prop_map(|((t, id), how)| format!("SELECT v FROM {t} WHERE id = {id} {how}")),
         1 => row().prop_map(|(t, k)| format!("SELECT id FROM {t} WHERE v >= {k} FOR UPDATE")),
+        1 => row().prop_map(|(t, k)| format!("SELECT id FROM {t} WHERE id <= {k} ORDER BY id DESC FOR UPDATE")),
         2 => table().prop_map(|t| {
             format!("SELECT id FROM {t} WHERE v < 2 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED")
         }),

@@ -11,6 +11,7 @@ use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::expr::Expr;
 use crate::plan::types::Type;
 use crate::plan::types::coerce::Context;
+use crate::plan::types::{Declared, Modifier};
 use crate::plan::walk;
 
 impl Lowering<'_> {
@@ -96,10 +97,23 @@ impl Lowering<'_> {
         Ok(AlterTable::SetType {
             column,
             declared,
-            value: value.expr,
+            value: (using.is_some() || !is_widened(known.declared, declared)).then_some(value.expr),
             default,
         })
     }
+}
+
+/// Whether all values of one type are values of another as they are stored.
+fn is_widened(from: Declared, to: Declared) -> bool {
+    let is_text = |ty| matches!(ty, Type::Text | Type::Varchar);
+    let fits = match (from.modifier, to.modifier) {
+        (_, None) => true,
+        (Some(Modifier::Length(from)), Some(Modifier::Length(length))) if is_text(to.ty) => {
+            from <= length
+        }
+        (from, to) => from == to,
+    };
+    fits && (from.ty == to.ty || (is_text(from.ty) && is_text(to.ty)))
 }
 
 /// Whether the values of two types are the same ones, in the same order.

@@ -1,0 +1,105 @@
+//! How `ALTER TABLE` goes about its work (manuals, "Online DDL Operations"). That decides who may go on meanwhile, and
+//! whether older snapshots can still read the table.
+
+use rowlock_loose::catalog::{Column, Table};
+use rowlock_loose::plan::{Alter, Ddl};
+use rowlock_loose::types::DeclaredType;
+use rowlock_model::schedule::SessionId;
+
+use super::database::InnoDb;
+
+/// What is done with the rows; of several actions, the last in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Algorithm {
+    /// They stay, with their older versions.
+    Keep,
+    /// InnoDB builds the table anew, or makes it look so: older snapshots get 1412.
+    Rebuild,
+    /// The same, but the server copies them, counts them, and shuts writers out from the start.
+    Copy,
+}
+
+/// The longest `VARCHAR` of four bytes a character whose length is stored in one byte.
+const SHORT_MAX: u32 = 63;
+
+/// The longest one whose values have such a length in a longer column too, which MariaDB makes use of.
+const ALWAYS_SHORT_MAX: u32 = 31;
+
+impl InnoDb {
+    /// Whether a change copies its table.
+    pub(super) fn copies(&self, session: SessionId, ddl: &Ddl) -> bool {
+        matches!(ddl, Ddl::AlterTable { table, actions } if self.algorithm(session, table, actions) == Algorithm::Copy)
+    }
+
+    /// How these actions are carried out together.
+    pub(super) fn algorithm(
+        &self,
+        session: SessionId,
+        table: &Table,
+        actions: &[Alter],
+    ) -> Algorithm {
+        let mut changed = table.clone();
+        let mut all = Algorithm::Keep;
+        for action in actions {
+            all = all.max(self.of_action(session, &changed, action));
+            changed.apply(action);
+        }
+        let has_key = |table: &Table| table.indexes.iter().any(|index| index.primary);
+        match has_key(table) && !has_key(&changed) {
+            true => Algorithm::Copy,
+            false => all,
+        }
+    }
+
+    fn of_action(&self, session: SessionId, table: &Table, action: &Alter) -> Algorithm {
+        let is_mysql = !self.store.flavour.is_mariadb();
+        let is_indexed = |at: usize| {
+            table
+                .indexes
+                .iter()
+                .flat_map(|index| &index.keys)
+                .any(|key| key.column() == Some(at))
+        };
+        let rebuilds = match action {
+            Alter::AddColumn { indexes, .. } => is_mysql || !indexes.is_empty(),
+            Alter::DropColumn(at) => is_mysql || is_indexed(*at),
+            Alter::MoveColumn { .. } => is_mysql,
+            Alter::ChangeColumn(at, new) if self.stores_alike(&table.columns[*at], new) => {
+                table.columns[*at].not_null.is_some() != new.not_null.is_some()
+            }
+            Alter::ChangeColumn(..) => return Algorithm::Copy,
+            Alter::AddIndex(index) => index.primary,
+            Alter::DropIndex(at) => table.indexes[*at].primary,
+            Alter::AddForeignKey(_) if self.store.session(session).settings.foreign_keys => {
+                return Algorithm::Copy;
+            }
+            Alter::Option(name, value) => match &*name.to_ascii_lowercase() {
+                "algorithm" if value.eq_ignore_ascii_case("copy") => return Algorithm::Copy,
+                name => matches!(name, "force" | "optimize" | "engine"),
+            },
+            Alter::AddForeignKey(_)
+            | Alter::DropForeignKey(_)
+            | Alter::Rename(_)
+            | Alter::RenameColumn(..)
+            | Alter::RenameIndex(..)
+            | Alter::SetDefault(..) => false,
+        };
+        match rebuilds {
+            true => Algorithm::Rebuild,
+            false => Algorithm::Keep,
+        }
+    }
+
+    /// Whether the values of a column are values of another as they are stored.
+    fn stores_alike(&self, old: &Column, new: &Column) -> bool {
+        let fits = match (&old.ty, &new.ty) {
+            (DeclaredType::Varchar(old), DeclaredType::Varchar(new)) => {
+                let is_short = self.store.flavour.is_mariadb() && *old <= ALWAYS_SHORT_MAX;
+                old <= new && (is_short || (*old <= SHORT_MAX) == (*new <= SHORT_MAX))
+            }
+            (DeclaredType::Enum(old), DeclaredType::Enum(new)) => new.starts_with(old),
+            (old, new) => old == new,
+        };
+        fits && old.collation == new.collation && old.auto_increment == new.auto_increment
+    }
+}
