@@ -11,8 +11,8 @@ mod guarantees;
 mod programs;
 mod rare;
 mod registers;
-mod rows;
 mod runs;
+mod varied;
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner};

@@ -1,0 +1,129 @@
+//! The random programs under other circumstances: with statements that pause before each row lock, with faults
+//! other than crashes, behind a pooler. Each of these has a state of its own, which others change.
+
+use proptest::prelude::*;
+use proptest::test_runner::TestRng;
+use rowlock_engine::pooler::Pooler;
+use rowlock_model::schedule::Granularity;
+use rowlock_model::verdict::Bounds;
+use rowlock_sim::engine::postgres::Postgres;
+use rowlock_sim::explore::Explorer;
+
+use super::programs::{self, Program, script};
+use super::{Subject, agree, check, commute, confuse, quick, rng, rng_of_the_long_tests};
+
+#[derive(Debug)]
+struct ByRow<S>(S);
+
+impl<S: Subject> Subject for ByRow<S> {
+    type Database = S::Database;
+
+    const COUNTS_STATES: bool = S::COUNTS_STATES;
+    const ENUMERATION_MAX: u64 = S::ENUMERATION_MAX;
+
+    fn explorer(&self) -> Explorer<S::Database> {
+        self.0.explorer().granularity(Granularity::Row)
+    }
+}
+
+/// A program of PostgreSQL with one fault of any kind.
+#[derive(Debug)]
+struct Connected {
+    program: Program,
+    bounds: Bounds,
+    /// Server connections of the pooler; 0: there is none.
+    pool: u8,
+}
+
+impl Subject for Connected {
+    type Database = Pooler<Postgres>;
+
+    const COUNTS_STATES: bool = false;
+
+    fn explorer(&self) -> Explorer<Pooler<Postgres>> {
+        let explorer = script::explorer(
+            Pooler::new(Postgres::default(), self.pool),
+            self.bounds.clone(),
+        );
+        script::with_clients(explorer, &self.program.clients, |label, client| {
+            client.process(label).cancellable()
+        })
+    }
+}
+
+fn connected() -> impl Strategy<Value = Connected> {
+    (programs::sql_with_scans(), 0..4, 0..=2u8).prop_map(|(program, fault, pool)| {
+        let [crashes, kills, losses, cancels] = [0, 1, 2, 3].map(|kind| u32::from(kind == fault));
+        let bounds = Bounds {
+            crashes,
+            kills,
+            losses,
+            cancels,
+            ..Bounds::default()
+        };
+        Connected {
+            program,
+            bounds,
+            pool,
+        }
+    })
+}
+
+fn check_all<S: Subject>(cases: u32, rng: TestRng, programs: &impl Strategy<Value = S>) {
+    check(cases, rng, programs, |program| {
+        if S::COUNTS_STATES {
+            commute::commutes(program)?;
+        }
+        confuse::is_one(program)?;
+        agree(program)
+    });
+}
+
+#[test]
+fn random_sql_programs_that_pause_lose_nothing() {
+    check_all(
+        quick(100),
+        rng(),
+        &programs::sql_with_scans().prop_map(ByRow),
+    );
+}
+
+#[test]
+#[ignore = "takes minutes in release"]
+fn many_random_sql_programs_that_pause_lose_nothing() {
+    check_all(
+        5_000,
+        rng_of_the_long_tests(),
+        &programs::sql_with_scans().prop_map(ByRow),
+    );
+}
+
+#[test]
+fn random_innodb_programs_that_pause_lose_nothing() {
+    check_all(
+        quick(100),
+        rng(),
+        &programs::innodb::programs().prop_map(ByRow),
+    );
+}
+
+#[test]
+#[ignore = "takes minutes in release"]
+fn many_random_innodb_programs_that_pause_lose_nothing() {
+    check_all(
+        5_000,
+        rng_of_the_long_tests(),
+        &programs::innodb::programs().prop_map(ByRow),
+    );
+}
+
+#[test]
+fn random_programs_with_faults_and_poolers_lose_nothing() {
+    check_all(quick(50), rng(), &connected());
+}
+
+#[test]
+#[ignore = "takes minutes in release"]
+fn many_random_programs_with_faults_and_poolers_lose_nothing() {
+    check_all(5_000, rng_of_the_long_tests(), &connected());
+}
