@@ -19,6 +19,8 @@ struct Questions {
     /// Scripts; each statement has its session in front.
     situations: &'static [&'static str],
     statements: &'static [&'static str],
+    /// Scripts that stand by themselves.
+    singles: &'static [&'static str],
     /// With which a session gives back whatever it has.
     end: &'static str,
 }
@@ -57,6 +59,7 @@ const EVERYWHERE: Questions = Questions {
         "DROP TABLE IF EXISTS u",
         "DROP TABLE t",
     ],
+    singles: &[],
     end: "",
 };
 
@@ -100,6 +103,32 @@ const POSTGRES: Questions = Questions {
         "SET lock_timeout = 0",
         "LISTEN x",
     ],
+    singles: &[
+        "b ALTER TABLE t ADD x NUMERIC(5, 2); a BEGIN ISOLATION LEVEL REPEATABLE READ; a SELECT 1; \
+            b ALTER TABLE t ALTER x TYPE NUMERIC(9, 2); a SELECT count(*) FROM t",
+        "b ALTER TABLE t ADD x NUMERIC(5, 2); a BEGIN ISOLATION LEVEL REPEATABLE READ; a SELECT 1; \
+            b ALTER TABLE t ALTER x TYPE NUMERIC(9, 3); a SELECT count(*) FROM t",
+        "b ALTER TABLE t ADD x TIMESTAMP; a BEGIN ISOLATION LEVEL REPEATABLE READ; a SELECT 1; \
+            b ALTER TABLE t ALTER x TYPE TIMESTAMPTZ; a SELECT count(*) FROM t",
+        "b ALTER TABLE t ADD x INT; a BEGIN ISOLATION LEVEL REPEATABLE READ; a SELECT 1; \
+            b ALTER TABLE t ALTER x TYPE INT USING x::int; a SELECT count(*) FROM t",
+        "b ALTER TABLE t ADD x INT; a BEGIN ISOLATION LEVEL REPEATABLE READ; a SELECT 1; \
+            b ALTER TABLE t ALTER x TYPE INT USING x + 0; a SELECT count(*) FROM t",
+        "b ALTER TABLE t ADD x VARCHAR(3); a BEGIN ISOLATION LEVEL REPEATABLE READ; a SELECT 1; \
+            b ALTER TABLE t ALTER x TYPE TEXT; a SELECT count(*) FROM t",
+        "b ALTER TABLE t ADD x TEXT; a BEGIN ISOLATION LEVEL REPEATABLE READ; a SELECT 1; \
+            b ALTER TABLE t ALTER x TYPE VARCHAR(3); a SELECT count(*) FROM t",
+        "b ALTER TABLE t ADD x SMALLINT; a BEGIN ISOLATION LEVEL REPEATABLE READ; a SELECT 1; \
+            b ALTER TABLE t ALTER x TYPE INT; a SELECT count(*) FROM t",
+        "a BEGIN ISOLATION LEVEL SERIALIZABLE; a SELECT * FROM o; b BEGIN ISOLATION LEVEL SERIALIZABLE; \
+            b SELECT v FROM t WHERE id = 1; b INSERT INTO o VALUES (1); b COMMIT; \
+            a ALTER TABLE t ALTER v TYPE BIGINT; a UPDATE t SET v = 5 WHERE id = 1",
+        "a CREATE TABLE u (id INT REFERENCES t DEFERRABLE INITIALLY DEFERRED); a BEGIN; \
+            a INSERT INTO u VALUES (9); a ALTER TABLE u ADD w SERIAL",
+        "a BEGIN; a ALTER TABLE t ALTER v TYPE BIGINT; b UPDATE t SET v = 5 WHERE v = 1; a ROLLBACK",
+        "a BEGIN; a CREATE TEMPORARY TABLE x (id INT); a PREPARE TRANSACTION 'p'",
+        "a DECLARE c CURSOR WITH HOLD FOR SELECT v FROM t; a DISCARD ALL; a FETCH c",
+    ],
     end: "COMMIT",
 };
 
@@ -134,6 +163,24 @@ const INNODB: Questions = Questions {
         "TRUNCATE t",
         "ANALYZE TABLE t",
     ],
+    singles: &[
+        "a LOCK TABLES t WRITE, o WRITE; a RENAME TABLE t TO u, o TO t; b SELECT * FROM u; a DROP TABLE u",
+        "a LOCK TABLES t WRITE; b SELECT * FROM t; a ALTER TABLE t RENAME TO u; a ALTER TABLE u ADD w INT",
+        "a LOCK TABLES t WRITE; a DROP TABLE t; a CREATE TABLE u (id INT)",
+        "a BEGIN; a SELECT * FROM t; c DROP TABLE t; b BEGIN; b SELECT * FROM t; a COMMIT; \
+            a CREATE TABLE t (id INT)",
+        "a BEGIN; a DELETE FROM t; b ALTER TABLE t MODIFY v BIGINT, LOCK = EXCLUSIVE; c SELECT * FROM t",
+        "a INSERT INTO o VALUES (9); a ALTER TABLE o ADD FOREIGN KEY (id) REFERENCES t (id)",
+        "a INSERT INTO o VALUES (1); a ALTER TABLE o ADD FOREIGN KEY (id) REFERENCES t (id); a TRUNCATE t",
+        "a BEGIN; a SELECT * FROM o; b ALTER TABLE t MODIFY id INT; a SELECT * FROM t",
+        "a BEGIN; a SELECT * FROM o; b ALTER TABLE t MODIFY v BIGINT; a SELECT * FROM t FOR UPDATE; \
+            a UPDATE t SET v = 5 WHERE id = 1; a INSERT INTO t (id) VALUES (3)",
+        "a BEGIN; a DELETE FROM t; b LOCK TABLES t READ, o READ; c INSERT INTO o VALUES (1)",
+        "a BEGIN; a DELETE FROM t; b LOCK TABLES o READ, t READ; c INSERT INTO o VALUES (1)",
+        "a BEGIN; a DELETE FROM t; b LOCK TABLES t WRITE, o WRITE; c INSERT INTO o VALUES (1)",
+        "a BEGIN; a DELETE FROM t; b LOCK TABLES o READ, t WRITE; c INSERT INTO o VALUES (1)",
+        "a BEGIN; a DELETE FROM t; b LOCK TABLES t READ, o WRITE; c INSERT INTO o VALUES (1)",
+    ],
     end: "COMMIT; UNLOCK TABLES",
 };
 
@@ -149,6 +196,7 @@ const SQLITE: Questions = Questions {
         "PRAGMA user_version",
         "PRAGMA user_version = 7",
     ],
+    singles: &["a BEGIN IMMEDIATE; a BEGIN EXCLUSIVE; b SELECT * FROM t"],
     end: "COMMIT",
 };
 
@@ -159,7 +207,8 @@ const PROBES: [&str; 3] = [
     "b DROP TABLE t",
 ];
 
-fn scripts(dialect: Dialect) -> Vec<String> {
+/// The single scripts, and so many of the others.
+fn scripts(dialect: Dialect, seed: u64, count: u64) -> Vec<String> {
     let (own, begin) = match dialect {
         Dialect::Postgres => (&POSTGRES, "BEGIN ISOLATION LEVEL REPEATABLE READ"),
         Dialect::MySql | Dialect::MariaDb => (&INNODB, "BEGIN"),
@@ -187,6 +236,11 @@ fn scripts(dialect: Dialect) -> Vec<String> {
             "{writer}; b {statement}; c SELECT id FROM t WHERE id = 2; {end}"
         ));
     }
+    let mut numbers = Numbers::new(seed);
+    while scripts.len() as u64 > count {
+        scripts.swap_remove(numbers.next(scripts.len()));
+    }
+    scripts.extend(own.singles.iter().map(|script| format!("{script}; {end}")));
     scripts
 }
 
@@ -259,11 +313,9 @@ fn is_known(server: &str, steps: &str) -> bool {
 
 /// Compares so many scripts, or all if there are fewer.
 pub(crate) fn compare(server: &str, mut pair: Pair, seed: u64, count: u64) -> Result<(), Failed> {
-    let mut scripts = scripts(pair.real.stage.dialect());
-    let count = scripts.len().min(count as usize);
-    let (mut numbers, mut known, mut differences) = (Numbers::new(seed), 0, Vec::new());
-    for _ in 0..count {
-        let script = scripts.swap_remove(numbers.next(scripts.len()));
+    let scripts = scripts(pair.real.stage.dialect(), seed, count);
+    let (count, mut known, mut differences) = (scripts.len(), 0, Vec::new());
+    for script in scripts {
         let Some(simulated) = run(&mut *pair.simulated.stage, &script)? else {
             pair.refused += 1;
             continue;

@@ -438,6 +438,12 @@ pub trait Database: Clone {
     /// and no clock move happened. Lets a caller skip queries.
     fn committed_version(&self) -> u64;
 
+    /// Which numbers new tables and indexes would get, if the fingerprint does not say. No client can tell, but
+    /// the fingerprints and footprints of later steps follow from it.
+    fn numbering(&self) -> u64 {
+        0
+    }
+
     /// The present position in the undo log.
     fn mark(&self) -> Mark;
 

@@ -25,6 +25,12 @@ const SHORT_MAX: u32 = 63;
 /// The longest one whose values have such a length in a longer column too, which MariaDB makes use of.
 const ALWAYS_SHORT_MAX: u32 = 31;
 
+/// Whether an `ALTER TABLE` has an option with this value: `LOCK = NONE`.
+pub(super) fn says(ddl: &Ddl, option: &str, wanted: &str) -> bool {
+    let is_it = |action: &Alter| matches!(action, Alter::Option(name, value) if name.eq_ignore_ascii_case(option) && value.eq_ignore_ascii_case(wanted));
+    matches!(ddl, Ddl::AlterTable { actions, .. } if actions.iter().any(is_it))
+}
+
 impl InnoDb {
     /// Whether a change copies its table.
     pub(super) fn copies(&self, session: SessionId, ddl: &Ddl) -> bool {

@@ -111,6 +111,14 @@ impl InnoDb {
                         return Err(exists(name));
                     }
                 }
+                Alter::AddForeignKey(key)
+                    if self.store.session(session).settings.foreign_keys
+                        && !rows.iter().all(|(row, _)| self.store.has_parent(key, row)) =>
+                {
+                    let message =
+                        "Cannot add or update a child row: a foreign key constraint fails";
+                    return Err(super::errors::mysql(1452, "23000", message));
+                }
                 Alter::RenameColumn(..)
                 | Alter::DropIndex(_)
                 | Alter::SetDefault(..)

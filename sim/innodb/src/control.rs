@@ -86,6 +86,7 @@ impl InnoDb {
             Control::LockTables(locks) => {
                 run.uses_tables = true;
                 self.lock_tables(session, locks, run)
+                    .or_else(|halt| self.settle(session, run, Err(halt)))
             }
             Control::UnlockTables => {
                 if !self.store.session(session).locked_tables.is_empty() {
@@ -529,7 +530,7 @@ impl InnoDb {
         if !run.begun {
             self.commit_before(session)?;
             run.begun = true;
-
+            run.locks_tables = true;
             self.unlock_tables(session);
         }
         if locks.iter().any(|lock| lock.write) {
@@ -540,9 +541,6 @@ impl InnoDb {
         for lock in locks {
             let name = &lock.name.name.name;
             if self.store.schema().table(name).is_none() {
-                if locks.iter().any(|lock| lock.write) {
-                    self.store.release_metadata(session, true);
-                }
                 return Err(self.no_such_table(name).into());
             }
             *wanted.entry(Arc::clone(name)).or_default() |= lock.write;
@@ -567,14 +565,22 @@ impl InnoDb {
             };
             (Arc::clone(name), mode)
         };
-        let mut locks: Vec<_> = wanted.iter().map(|(n, write)| asked(n, *write)).collect();
+        // MariaDB takes those for writing by name, then the others as they are written; MySQL all by name.
+        let read = locks
+            .iter()
+            .map(|lock| &lock.name.name.name)
+            .filter(|name| !wanted[*name]);
+        let written = wanted.iter().filter(|(_, write)| **write);
+        let mut locks: Vec<_> = written.map(|(name, _)| asked(name, true)).collect();
         if is_mariadb {
-            // It opens a table as a reader before it shuts writers out.
-            let read = wanted.iter().filter(|(_, write)| !**write);
-            let opened: Vec<_> = read
-                .map(|(name, _)| (Arc::clone(name), MetaMode::SharedRead))
-                .collect();
-            locks.extend(opened);
+            // It opens tables as a reader before it shuts writers out.
+            locks.extend(
+                read.clone()
+                    .map(|name| (Arc::clone(name), MetaMode::SharedRead)),
+            );
+        }
+        locks.extend(read.map(|name| asked(name, false)));
+        if !is_mariadb {
             locks.sort();
         }
         for (name, mode) in others {
@@ -586,16 +592,9 @@ impl InnoDb {
             wanted.insert(name, write);
         }
         for (name, mode) in &locks {
-            let result = self
-                .store
+            self.store
                 .lock_metadata(session, name, *mode, true, true)
-                .map_err(metadata_halt);
-            if let Err(halt) = result {
-                if !matches!(halt, Halt::Wait(_)) {
-                    self.store.release_metadata(session, true);
-                }
-                return Err(halt);
-            }
+                .map_err(metadata_halt)?;
         }
         let settings = &self.store.session(session).settings;
         if settings.table_locks && !settings.autocommit {

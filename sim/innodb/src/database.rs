@@ -715,6 +715,11 @@ impl Database for InnoDb {
         self.store.committed_version()
     }
 
+    fn numbering(&self) -> u64 {
+        let counters = self.store.world.counters();
+        u64::from(counters.table) << 32 | u64::from(counters.index)
+    }
+
     fn mark(&self) -> Mark {
         self.store.mark()
     }

@@ -50,6 +50,7 @@ impl InnoDb {
             return self.create_from(session, table, query, *if_not_exists, run);
         }
         self.change_schema(session, ddl, &mut run.warnings)?;
+        self.follow_locked_tables(session, ddl)?;
         if let Some(what) = ddl.rewrites_rows() {
             self.store.world.trace.push(session, Trace::Lost(what));
         }
@@ -224,6 +225,21 @@ impl InnoDb {
             Ddl::DropIndex { .. } => Err(DbError::unsupported("DROP INDEX without a table", None)),
             Ddl::AlterTable { table, actions } => self.alter(session, table, actions),
             Ddl::Truncate(table) => {
+                let checks = self.store.session(session).settings.foreign_keys && !table.temporary;
+                let children = self.store.schema().children(&table.name);
+                if let Some((child, at)) = children
+                    .iter()
+                    .find(|(child, _)| checks && child.table.id != table.id)
+                {
+                    let (database, key) =
+                        (&self.store.database, &child.table.foreign_keys[*at].name);
+                    let constraint =
+                        format!("`{database}`.`{}`, CONSTRAINT `{key}`", child.table.name);
+                    let message = format!(
+                        "Cannot truncate a table referenced in a foreign key constraint ({constraint})"
+                    );
+                    return Err(errors::mysql(1701, "42000", message));
+                }
                 let shape = self.store.shape(table.id);
                 self.remove_table(&shape);
                 let mut table = Table::clone(table);

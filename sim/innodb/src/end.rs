@@ -239,7 +239,10 @@ impl Store {
         }
         places.sort();
         places.dedup();
-        if !busy {
+        if busy {
+            // The list must follow from the records, whenever they were written.
+            places.retain(|place| self.has_leftovers(place));
+        } else {
             let oldest = self.sessions().filter_map(|s| self.trx(s).view).min();
             places.retain(|place| !self.purge_place(place, oldest));
         }
@@ -247,6 +250,15 @@ impl Store {
             self.world.footprint.write(name::GARBAGE);
             self.server_mut().garbage.append(&mut places);
         }
+    }
+
+    /// Whether there is something of a record that a purge may take away some day.
+    fn has_leftovers(&mut self, (table, index, key): &Place) -> bool {
+        let shape = self.schema().shape(*table);
+        shape.is_some_and(|shape| shape.indexes.iter().any(|i| i.id == *index))
+            && self
+                .record(*index, key)
+                .is_some_and(|r| r.newest.deleted || !r.older.is_empty())
     }
 
     /// Whether nothing is left behind of a record, or its writer will see to it.

@@ -80,6 +80,21 @@ impl Store {
         })
     }
 
+    /// Whether a row has its parent by a key that is being added. Nobody changes the parents meanwhile.
+    pub(super) fn has_parent(&self, key: &ForeignKey, row: &Row) -> bool {
+        let Some(parent) = self.schema().table(&key.parent).cloned() else {
+            return false;
+        };
+        let Some((_, index)) = supporting(&parent, &parent_columns(&parent, key)) else {
+            return true;
+        };
+        let values: Vec<Value> = key.columns.iter().map(|at| row[*at].clone()).collect();
+        parts(index, &values).is_none_or(|parts| {
+            let mut records = self.records(index.id).iter();
+            records.any(|(found, record)| found.starts_with(&parts) && !record.newest.deleted)
+        })
+    }
+
     /// Before a row is written, where that is when foreign keys are checked: those of all indexes whose
     /// record changes.
     pub(super) fn check_parents_first(

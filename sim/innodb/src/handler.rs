@@ -239,6 +239,14 @@ impl Handler<'_> {
         self.join();
         let plan = self.plan_of(scan, scan.access, &bounds(scan))?;
         let table = scan.table.id;
+        // Also who reads the newest rows cannot use an index that is younger than the snapshot of its transaction.
+        let is_older = |view| view < plan.shape.indexes[plan.index].created;
+        if !plan.ranges.is_empty()
+            && self.level() > Isolation::ReadUncommitted
+            && self.store.trx(self.session).view.is_some_and(is_older)
+        {
+            return Err(errors::table_changed().into());
+        }
         match plan.lock {
             // Nothing is looked for: the table is not touched.
             _ if plan.ranges.is_empty() => {}
@@ -251,10 +259,7 @@ impl Handler<'_> {
                     .lock_table(self.session, table, TableMode::IntentionExclusive);
             }
             None if self.level() > Isolation::ReadUncommitted => {
-                let view = self.store.open_view(self.session);
-                if plan.shape.indexes[plan.index].created > view {
-                    return Err(errors::table_changed().into());
-                }
+                self.store.open_view(self.session);
             }
             // What READ UNCOMMITTED reads does not depend on its view, what it may touch does.
             None if self.store.flavour_of(self.session).checks_snapshot() => {

@@ -159,6 +159,12 @@ impl Metadata {
         let Some(lock) = queue.get(at) else {
             return Vec::new();
         };
+        let covers =
+            |own: &MetaLock| own.owner == lock.owner && !own.waiting && own.mode.covers(lock.mode);
+        if queue.iter().any(covers) {
+            // It has as much already, only not for as long.
+            return Vec::new();
+        }
         let mut blockers = Vec::new();
         for (i, other) in queue.iter().enumerate() {
             let counts = !other.waiting
@@ -300,6 +306,26 @@ impl Store {
             queue.retain(|l| l.owner != session || l.waiting || l.explicit != explicit);
         }
         self.grant_metadata(&name);
+    }
+
+    /// Gives back the locks of tables that are not there any more.
+    pub fn release_missing(&mut self, session: SessionId) {
+        let schema = self.schema();
+        let is_missing = |name: &str| {
+            kind_and_name(name).0 == "TABLE"
+                && schema.table(name).is_none()
+                && schema.view(name).is_none()
+        };
+        let own = self
+            .metadata()
+            .iter()
+            .filter(|(name, lock)| lock.owner == session && is_missing(name));
+        let own: Vec<_> = own
+            .map(|(name, lock)| (Arc::clone(name), lock.explicit))
+            .collect();
+        for (name, explicit) in own {
+            self.unlock_metadata(session, &name, explicit);
+        }
     }
 
     /// Whether a session holds something exclusively.

@@ -13,6 +13,7 @@ use rowlock_loose::tables_met;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, ErrorClass, Value};
 
+use super::algorithm::says;
 use super::catalog::Names;
 use super::database::InnoDb;
 use super::errors;
@@ -58,6 +59,21 @@ pub(super) fn new_parents(ddl: &Ddl) -> Vec<Arc<str>> {
     }
 }
 
+/// The names that a change gives to tables which others see.
+fn new_names(ddl: &Ddl) -> Vec<Arc<str>> {
+    let given = |action: &Alter| match action {
+        Alter::Rename(name) => Some(Arc::clone(name)),
+        _ => None,
+    };
+    match ddl {
+        Ddl::AlterTable { table, actions } if !table.temporary => {
+            actions.iter().filter_map(given).collect()
+        }
+        Ddl::Rename(pairs) => pairs.iter().map(|(_, name)| Arc::clone(name)).collect(),
+        _ => Vec::new(),
+    }
+}
+
 impl InnoDb {
     /// The tables of a query or a change of rows, in the order of their first mention.
     pub(super) fn open_tables(
@@ -99,6 +115,7 @@ impl InnoDb {
         }
         // Where a table is missing, opening itself fails and leaves nothing.
         if error.class == ErrorClass::Unsupported || &*error.code == "1146" {
+            self.store.release_missing(session);
             return Ok(());
         }
         let names = Names {
@@ -187,19 +204,20 @@ impl InnoDb {
             }
             _ => {}
         }
-        if let Ddl::AlterTable { table, actions } = ddl
-            && !table.temporary
-        {
-            let names = actions.iter().filter_map(|action| match action {
-                Alter::Rename(name) => Some(Arc::clone(name)),
-                _ => None,
-            });
-            self.lock_each(session, &each(names, MetaMode::Exclusive), true)?;
+        if let Ddl::AlterTable { .. } = ddl {
+            self.lock_each(session, &each(new_names(ddl), MetaMode::Exclusive), true)?;
         }
         if !is_settled {
             // By name, so that two such statements do not wait for each other.
             tables.sort();
-            if self.copies(session, ddl) {
+            if self.copies(session, ddl) && !says(ddl, "lock", "exclusive") {
+                if says(ddl, "algorithm", "inplace")
+                    || says(ddl, "algorithm", "instant")
+                    || says(ddl, "lock", "none")
+                {
+                    let what = "an ALTER TABLE that has to copy its table and is told not to";
+                    return Err(DbError::unsupported(what, None).into());
+                }
                 let still = tables.iter().cloned().chain(new_parents(ddl));
                 self.lock_each(session, &each(still, MetaMode::SharedNoWrite), true)?;
             }
@@ -363,7 +381,41 @@ impl InnoDb {
         Ok(())
     }
 
-    /// The same for a change of the schema that is about these tables.
+    /// Behind a change under `LOCK TABLES`: what is dropped is not locked any more, and on MySQL a lock goes with its
+    /// table to a new name.
+    pub(super) fn follow_locked_tables(
+        &mut self,
+        session: SessionId,
+        ddl: &Ddl,
+    ) -> Result<(), Halt> {
+        let mut locked = self.store.session(session).locked_tables.clone();
+        if locked.is_empty() {
+            return Ok(());
+        }
+        if !self.store.flavour.is_mariadb() {
+            for name in new_names(ddl) {
+                let mode = MetaMode::SharedNoReadWrite;
+                self.store
+                    .lock_metadata(session, &name, mode, true, true)
+                    .map_err(metadata_halt)?;
+                locked.insert(name, true);
+            }
+        }
+        locked.retain(|name, _| self.store.schema().table(name).is_some());
+        if locked.is_empty() && !matches!(ddl, Ddl::DropTable { .. }) {
+            // MariaDB stays under `LOCK TABLES`, with no table left.
+            self.store.release_missing(session);
+            return Ok(());
+        }
+        match locked.is_empty() {
+            true => self.store.release_metadata(session, true),
+            false => self.store.release_missing(session),
+        }
+        self.store.session_mut(session).locked_tables = locked;
+        Ok(())
+    }
+
+    /// What `LOCK TABLES` forbids a change of the schema that is about these tables.
     fn check_change_of_locked(
         &self,
         session: SessionId,

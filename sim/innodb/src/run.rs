@@ -94,6 +94,8 @@ pub struct Run {
     pub changes: Option<usize>,
     /// It has the metadata locks of its tables.
     pub has_tables: bool,
+    /// It is a `LOCK TABLES`, which keeps none of its locks if it fails.
+    pub locks_tables: bool,
     /// `LAST_INSERT_ID` as the statement has set it.
     pub insert_id: Option<i64>,
     /// That is the automatic number of a row that it has inserted, which counts before any `LAST_INSERT_ID(n)`.
@@ -184,6 +186,7 @@ impl Run {
             start_micros,
             changes: None,
             has_tables: false,
+            locks_tables: false,
             insert_id: None,
             has_drawn_id: false,
             numbers: Numbers::default(),

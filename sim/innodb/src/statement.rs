@@ -569,6 +569,9 @@ impl InnoDb {
     fn fail(&mut self, session: SessionId, run: &Run, error: &DbError) {
         self.store.session_mut(session).row_count = -1;
         self.withdraw(session);
+        if run.locks_tables && !self.store.has_read_lock(session, super::read_lock::GLOBAL) {
+            self.store.release_metadata(session, true);
+        }
         let doomed = std::mem::take(&mut self.store.trx_mut(session).doomed);
         let timed_out = &*error.code == "1205"
             && run.waits_for_row

@@ -90,6 +90,21 @@ impl Store {
         Ok(())
     }
 
+    /// Whether a statement that waits has written rows and may write to this table. Its journal has no entries for an
+    /// index that comes now.
+    pub(super) fn is_half_written(&self, table: RelId) -> bool {
+        (0..self.session_count()).map(SessionId).any(|session| {
+            let mut entries = self
+                .session(session)
+                .flight
+                .iter()
+                .flat_map(|flight| flight.run.entries());
+            self.modes_listed(session, Tag::Relation(table))
+                .has(LockMode::RowExclusive)
+                && entries.any(|entry| matches!(entry, Entry::Insert(_) | Entry::Write(_)))
+        })
+    }
+
     /// The oldest transaction id in progress, and the next one to be handed out: what
     /// `pg_snapshot_xmin` and `pg_snapshot_xmax` give for a snapshot taken now.
     pub(super) fn xid_bounds(&mut self) -> (Xid, Xid) {

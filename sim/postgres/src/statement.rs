@@ -386,11 +386,20 @@ impl Postgres {
         };
         let mut params = Vec::new();
         for name in types {
+            if name.eq_ignore_ascii_case("unknown") {
+                params.push(Type::Unknown);
+                continue;
+            }
             let null = plan(&format!("SELECT NULL::{name}"), &[]).map_err(DbError::from)?;
             params.push(null.columns[0].ty);
         }
         match plan(text, &params) {
-            Ok(plan) => self.lock_analysed(session, &plan.locks, attempt),
+            Ok(Plan { mut locks, .. }) => {
+                // Partitions and children are locked when it is planned.
+                let all: Vec<RelId> = locks.iter().map(|lock| lock.table.id).collect();
+                locks.retain(|lock| !lock.table.parents.iter().any(|parent| all.contains(parent)));
+                self.lock_analysed(session, &locks, attempt)
+            }
             Err(Rejected { error, locks }) => {
                 self.lock_analysed(session, &locks, attempt)?;
                 Err(Halt::Error(error))

@@ -38,8 +38,9 @@ impl Sqlite {
 
     pub(super) fn begin(&mut self, session: SessionId, kind: BeginKind) -> Result<(), Halt> {
         let is_nested = self.session(session).in_transaction;
-        let handler = !is_nested || self.session(session).lock == Lock::None;
-        if kind != BeginKind::Deferred {
+        let had = self.session(session).lock;
+        let handler = !is_nested || had == Lock::None;
+        if kind != BeginKind::Deferred && !(is_nested && had >= Lock::Reserved) {
             // Of a second attempt of BEGIN EXCLUSIVE, the lock is there already.
             self.lock_reserved(session)
                 .map_err(|refused| self.refused(session, refused, handler, Need::Write))?;
@@ -47,8 +48,12 @@ impl Sqlite {
                 && !self.file().wal
                 && let Err(refused) = self.lock_exclusive(session)
             {
+                if is_nested {
+                    let what = "BEGIN EXCLUSIVE inside of a transaction while others read";
+                    return Err(Halt::error(DbError::unsupported(what, None)));
+                }
                 let halt = self.refused(session, refused, true, Need::Alone);
-                if !is_nested && !matches!(halt, Halt::Wait(_)) {
+                if !matches!(halt, Halt::Wait(_)) {
                     self.rollback(session);
                 }
                 return Err(halt);

@@ -73,8 +73,8 @@ type Told = (Result<Vec<Row>, DbError>, Option<Rc<Footprint>>);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Known {
     states: Vec<State>,
-    /// By fingerprint and clock.
-    numbers: FxHashMap<(u128, i64), u32>,
+    /// By fingerprint, clock and [`Database::numbering`].
+    numbers: FxHashMap<(u128, i64, u64), u32>,
     edges: Vec<Edge>,
     from: FxHashMap<(u32, Act), u32>,
     pub(super) answers: Vec<Answer>,
@@ -235,8 +235,8 @@ impl<D: Database> Server<D> {
         let fingerprint = self.db.fingerprint();
         let now_micros = self.db.now_micros();
         let key = match self.memory {
-            Memory::Careless => (0, now_micros),
-            _ => (fingerprint, now_micros),
+            Memory::Careless => (0, now_micros, 0),
+            _ => (fingerprint, now_micros, self.db.numbering()),
         };
         let state = match self.known.numbers.entry(key) {
             Entry::Occupied(known) => *known.get(),

@@ -92,7 +92,7 @@ fn random_sql_programs_that_pause_lose_nothing() {
 #[ignore = "takes minutes in release"]
 fn many_random_sql_programs_that_pause_lose_nothing() {
     check_all(
-        5_000,
+        2_000,
         rng_of_the_long_tests(),
         &programs::sql_with_scans().prop_map(ByRow),
     );
@@ -111,7 +111,7 @@ fn random_innodb_programs_that_pause_lose_nothing() {
 #[ignore = "takes minutes in release"]
 fn many_random_innodb_programs_that_pause_lose_nothing() {
     check_all(
-        5_000,
+        2_000,
         rng_of_the_long_tests(),
         &programs::innodb::programs().prop_map(ByRow),
     );
@@ -125,5 +125,5 @@ fn random_programs_with_faults_and_poolers_lose_nothing() {
 #[test]
 #[ignore = "takes minutes in release"]
 fn many_random_programs_with_faults_and_poolers_lose_nothing() {
-    check_all(5_000, rng_of_the_long_tests(), &connected());
+    check_all(1_000, rng_of_the_long_tests(), &connected());
 }

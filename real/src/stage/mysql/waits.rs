@@ -223,7 +223,11 @@ impl Queue {
                 other.object == lock.object
                     && other.owner != lock.owner
                     && are_in_conflict(&lock.mode, &other.mode)
-                    && (other.is_granted || self.is_ahead(other.owner, lock.owner))
+                    && (other.is_granted
+                        || match lock.object.starts_with("table ") {
+                            true => has_priority(&other.mode, &lock.mode),
+                            false => self.is_ahead(other.owner, lock.owner),
+                        })
             };
             let blockers = locks.iter().filter(conflicts).map(|other| other.owner);
             add(&mut waits, lock.owner, blockers.collect(), || {
@@ -339,6 +343,19 @@ fn are_in_conflict(a: &str, b: &str) -> bool {
         // The locks of scopes (a whole schema, the server): those that intend to change something
         // below do not exclude each other.
         _ => a != b,
+    }
+}
+
+/// Whether a request for a table is granted before one that it excludes, whichever came first (the same place).
+fn has_priority(mode: &str, other: &str) -> bool {
+    match mode {
+        "EXCLUSIVE" => other != mode,
+        "SHARED_NO_READ_WRITE" => {
+            matches!(other, "SHARED_READ" | "SHARED_WRITE" | "SHARED_READ_ONLY")
+        }
+        "SHARED_NO_WRITE" => other == "SHARED_WRITE",
+        "SHARED_WRITE" => other == "SHARED_READ_ONLY",
+        _ => false,
     }
 }
 

@@ -313,10 +313,16 @@ impl Lowering<'_> {
             AlterAction::DropColumn(name) => vec![Alter::DropColumn(position(self, name)?)],
             AlterAction::ModifyColumn(name, def, after) => {
                 let at = position(self, name)?;
-                let mut actions = vec![Alter::ChangeColumn(
-                    at,
-                    Box::new(self.column(def, collation)?),
-                )];
+                let mut column = self.column(def, collation)?;
+                let mut primary = table
+                    .indexes
+                    .iter()
+                    .filter(|index| index.primary)
+                    .flat_map(|index| &index.keys);
+                if primary.any(|key| key.column() == Some(at)) {
+                    column.not_null = table.columns[at].not_null;
+                }
+                let mut actions = vec![Alter::ChangeColumn(at, Box::new(column))];
                 if let Some(after) = after {
                     let to = match after {
                         None => 0,

@@ -181,7 +181,7 @@ pub(super) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
 /// Whether the server writes the whole table anew for an action (manual, `ALTER TABLE`, "Notes").
 fn rewrites(action: &AlterTable) -> bool {
     match action {
-        AlterTable::SetType { value, .. } => value.is_some(),
+        AlterTable::SetType { rewrites, .. } => *rewrites,
         AlterTable::AddColumn { column, .. } => differs_by_row(column),
         _ => false,
     }
@@ -243,7 +243,7 @@ const PUBLIC_ID: u32 = 2_200;
 impl Exec<'_> {
     /// Carries a change of the schema out.
     pub(super) fn ddl(&mut self, ddl: &Ddl) -> Result<Done, Stop> {
-        self.refuse_under_cursor(ddl)?;
+        self.refuse_in_use(ddl)?;
         match ddl {
             Ddl::CreateTable {
                 table,
@@ -413,8 +413,9 @@ impl Exec<'_> {
         Ok(Done::default())
     }
 
-    /// 55006: a table stays as it is while a cursor of the session reads it (source: `CheckTableNotInUse`).
-    fn refuse_under_cursor(&self, ddl: &Ddl) -> Result<(), DbError> {
+    /// 55006: a table stays as it is while a cursor of the session reads it, or a check of its rows is deferred
+    /// (source: `CheckTableNotInUse`).
+    fn refuse_in_use(&self, ddl: &Ddl) -> Result<(), DbError> {
         // These are statements of their own for the server.
         let is_apart = |action: &AlterTable| {
             matches!(
@@ -435,16 +436,19 @@ impl Exec<'_> {
             Ddl::Truncate { tables, .. } => ("TRUNCATE", &tables[..]),
             _ => return Ok(()),
         };
-        let cursors = &self.store.session(self.session).cursors;
-        let is_read = |table: &&Arc<Table>| cursors.values().any(|cursor| cursor.reads(table.id));
-        let Some(Table { name, .. }) = tables.iter().find(is_read).map(|table| &**table) else {
-            return Ok(());
-        };
-        let why = "because it is being used by active queries in this session";
-        Err(DbError::postgres(
-            "55006",
-            format!("cannot {command} \"{name}\" {why}"),
-        ))
+        let state = self.store.session(self.session);
+        for table in tables {
+            let why = if state.cursors.values().any(|cursor| cursor.reads(table.id)) {
+                "is being used by active queries in this session"
+            } else if state.deferred.iter().any(|check| check.changed == table.id) {
+                "has pending trigger events"
+            } else {
+                continue;
+            };
+            let message = format!("cannot {command} \"{}\" because it {why}", table.name);
+            return Err(DbError::postgres("55006", message));
+        }
+        Ok(())
     }
 
     /// A notice for each object that `IF EXISTS` has not found: its kind and name.
@@ -552,13 +556,18 @@ impl Exec<'_> {
             Ok(Entry::Done)
         })?;
         self.see_schema();
-        self.store.outlast_others(self.run, table, false)?;
-        if !self.run.is_replaying() {
-            // The server builds it here.
-            self.check_unique(&self.table(table), index)?;
+        // Once to build it, once to add what was written meanwhile.
+        for _ in 0..2 {
+            self.store.outlast_others(self.run, table, false)?;
+            if !self.run.is_replaying() {
+                self.check_unique(&self.table(table), index)?;
+            }
         }
-        self.store.outlast_others(self.run, table, false)?;
         self.store.outlast_others(self.run, table, true)?;
+        if self.store.is_half_written(table) {
+            let what = "the end of CREATE INDEX CONCURRENTLY while a statement has written some of its rows";
+            return Err(DbError::unsupported(what, None).into());
+        }
         // The server would have refused the row, not the index.
         let what = "a duplicate key that is written while CREATE UNIQUE INDEX CONCURRENTLY waits";
         let unique = self.check_unique(&self.table(table), index);
@@ -890,11 +899,10 @@ impl Exec<'_> {
                 column,
                 declared,
                 value,
+                rewrites,
                 default,
             } => {
-                if let Some(value) = value {
-                    self.set_type(&mut table, *column, value)?;
-                }
+                self.set_type(&mut table, *column, value, *rewrites)?;
                 table.columns[*column].declared = *declared;
                 table.columns[*column].default = default.clone();
             }
@@ -1014,13 +1022,14 @@ impl Exec<'_> {
         table: &mut Table,
         column: usize,
         value: &expr::Expr,
+        rewrites: bool,
     ) -> Result<(), Stop> {
         let items = self.store.scan(table.id);
         let mut rows = Vec::with_capacity(items.len());
         for &version in items.iter() {
             let row = Row::clone(self.store.row(version));
             let mut new = row.to_vec();
-            new[column] = match self.store.live(Some(self.session), version) {
+            new[column] = match !rewrites || self.store.live(Some(self.session), version) {
                 true => self.of_row(value, &row, NOWHERE)?,
                 // Nobody reads it again.
                 false => Value::Null,
@@ -1037,6 +1046,7 @@ impl Exec<'_> {
     fn write_anew(&mut self, table: RelId) -> Result<(), Stop> {
         let table = self.table(table);
         let rows = self.live_rows(table.id);
+        self.store.ssi_rewritten(&table);
         self.store.truncate(self.session, &self.snapshot, table.id);
         for (_, row) in rows {
             let version = self

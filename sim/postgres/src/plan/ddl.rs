@@ -257,8 +257,10 @@ pub enum AlterTable {
         column: usize,
         /// Its new type.
         declared: Declared,
-        /// The new value of a row, over the old one; none if every value stays as it is stored.
-        value: Option<Expr>,
+        /// The new value of a row, over the old one.
+        value: Expr,
+        /// The server writes the table anew for it.
+        rewrites: bool,
         /// The new default.
         default: Option<Expr>,
     },

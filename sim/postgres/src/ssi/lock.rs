@@ -6,6 +6,7 @@
 
 use super::{SxactId, Target};
 use crate::object::name;
+use crate::plan::catalog::Table;
 use crate::{RelId, Store};
 
 /// How many row locks on one page are kept as such (`max_pred_locks_per_page`).
@@ -93,6 +94,23 @@ impl Store {
             Target::Relation(_) => None,
             Target::Page(_, page) => Some(page),
             Target::Tuple(_, version) => Some(self.page_of(version)),
+        }
+    }
+
+    /// A table is written anew: who has read a part of it or of its indexes has read all of it.
+    pub(crate) fn ssi_rewritten(&mut self, table: &Table) {
+        self.ssi_record_conflicts(true);
+        for at in 0..self.ssi().xacts.len() {
+            let before = &self.ssi().xacts[at].locks;
+            let is_of = |rel| rel == table.id || table.indexes.iter().any(|index| index.id == rel);
+            let whole = |lock: &Target| match is_of(lock.relation()) {
+                true => Target::Relation(table.id),
+                false => *lock,
+            };
+            let mut locks: Vec<Target> = before.iter().map(whole).collect();
+            locks.sort_unstable();
+            locks.dedup();
+            self.ssi_mut().xacts[at].locks = locks;
         }
     }
 }

@@ -97,23 +97,54 @@ impl Lowering<'_> {
         Ok(AlterTable::SetType {
             column,
             declared,
-            value: (using.is_some() || !is_widened(known.declared, declared)).then_some(value.expr),
+            rewrites: kept_as(&value.expr, column, known.declared)
+                .is_none_or(|(ty, _)| !is_stored_alike(ty, declared.ty)),
+            value: value.expr,
             default,
         })
     }
 }
 
-/// Whether all values of one type are values of another as they are stored.
-fn is_widened(from: Declared, to: Declared) -> bool {
-    let is_text = |ty| matches!(ty, Type::Text | Type::Varchar);
-    let fits = match (from.modifier, to.modifier) {
-        (_, None) => true,
-        (Some(Modifier::Length(from)), Some(Modifier::Length(length))) if is_text(to.ty) => {
-            from <= length
+/// The type of an expression that leaves the values of a column of type `own` as they are stored.
+fn kept_as(value: &Expr, at: usize, own: Declared) -> Option<(Type, Option<Modifier>)> {
+    use Modifier::{Decimal, Fraction, Length};
+    let (expr, to, modifier) = match value {
+        Expr::Column { column, .. } if *column as usize == at => {
+            return Some((own.ty, own.modifier));
         }
-        (from, to) => from == to,
+        Expr::Cast {
+            expr, to, modifier, ..
+        } => (expr, *to, *modifier),
+        _ => return None,
     };
-    fits && (from.ty == to.ty || (is_text(from.ty) && is_text(to.ty)))
+    let (from, before) = kept_as(expr, at, own)?;
+    let fits = match (before, modifier) {
+        (_, None) => true,
+        (Some(Length(old)), Some(Length(new))) if to == Type::Varchar => old <= new,
+        (Some(Fraction(old)), Some(Fraction(new))) => old <= new,
+        (
+            Some(Decimal {
+                precision: old,
+                scale,
+            }),
+            Some(Decimal {
+                precision: new,
+                scale: same,
+            }),
+        ) => old <= new && scale == same,
+        _ => before == modifier,
+    };
+    (fits && is_stored_alike(from, to)).then_some((to, modifier))
+}
+
+/// Whether two types have the same bytes for a value. The time zone is UTC.
+fn is_stored_alike(a: Type, b: Type) -> bool {
+    use Type::{Text, Timestamp, TimestampTz, Varchar};
+    a == b
+        || matches!(
+            (a, b),
+            (Text | Varchar, Text | Varchar) | (Timestamp | TimestampTz, Timestamp | TimestampTz)
+        )
 }
 
 /// Whether the values of two types are the same ones, in the same order.
