@@ -5,7 +5,8 @@
 //! is looked up what was answered, what was touched, and which state it left. So the server becomes a graph
 //! that is filled in as far as somebody walks it, as the histories of processes are.
 //!
-//! States are told apart by the fingerprint and the clock, by which the search tells its own states apart.
+//! States are told apart by the fingerprint and the clock, by which the search tells its own states apart,
+//! and by [`Database::numbering`].
 //!
 //! The server itself lags behind: it carries out what was looked up only when something is asked that is not
 //! known yet, and what is undone before that never. Debug builds carry out everything and compare.
