@@ -129,6 +129,7 @@ impl Record {
             .flat_map(|group| group.notes(case, source))
             .collect();
         notes.extend(self.events(case));
+        notes.extend(polls_asleep(case, asked));
         notes.extend(nothing_asked(case).filter(|_| asked.is_empty()));
         notes
     }
@@ -174,6 +175,23 @@ pub(crate) fn why_vacuous(case: &Case, reason: &str) -> Option<String> {
         "no two processes ever met at a row or a lock; if that is how it should be, say \
          `contention = \"none\"`"
             .to_owned()
+    })
+}
+
+/// `can finish` takes a run that sleeps when the clock may not move any more for one that would finish.
+fn polls_asleep(case: &Case, asked: &[Guarantee]) -> Option<String> {
+    let sleeps = |step: &Step| matches!(step.action, StepAction::Sleep(_));
+    let polls = |process: &&Process| match &process.body {
+        Body::Steps(program) => program.repeat && program.steps.iter().any(sleeps),
+        Body::Actor { .. } => false,
+    };
+    let process = case.processes.iter().find(polls)?;
+    let mut wanted = case.guarantees.iter().chain(asked);
+    wanted.any(|wanted| *wanted == Guarantee::CanFinish).then(|| {
+        format!(
+            "`can finish` cannot tell whether `{}` goes round for ever, because it sleeps; ask again without the sleep",
+            process.group
+        )
     })
 }
 

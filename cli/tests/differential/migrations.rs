@@ -166,6 +166,8 @@ const INNODB: Questions = Questions {
     singles: &[
         "a LOCK TABLES t WRITE, o WRITE; a RENAME TABLE t TO u, o TO t; b SELECT * FROM u; a DROP TABLE u",
         "a LOCK TABLES t WRITE; b SELECT * FROM t; a ALTER TABLE t RENAME TO u; a ALTER TABLE u ADD w INT",
+        "a ALTER TABLE t ADD w INT DEFAULT 1, ADD UNIQUE (w)",
+        "a RENAME TABLE t TO u, o TO u",
         "a LOCK TABLES t WRITE; a DROP TABLE t; a CREATE TABLE u (id INT)",
         "a BEGIN; a SELECT * FROM t; c DROP TABLE t; b BEGIN; b SELECT * FROM t; a COMMIT; \
             a CREATE TABLE t (id INT)",

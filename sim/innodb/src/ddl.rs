@@ -49,7 +49,14 @@ impl InnoDb {
             }
             return self.create_from(session, table, query, *if_not_exists, run);
         }
-        self.change_schema(session, ddl, &mut run.warnings)?;
+        let before = self.store.mark();
+        if let Err(error) = self.change_schema(session, ddl, &mut run.warnings) {
+            if !matches!(ddl, Ddl::DropTable { .. }) {
+                // It may have taken the old table away before a row did not fit into the new one.
+                self.store.undo_to(before);
+            }
+            return Err(error.into());
+        }
         self.follow_locked_tables(session, ddl)?;
         if let Some(what) = ddl.rewrites_rows() {
             self.store.world.trace.push(session, Trace::Lost(what));
