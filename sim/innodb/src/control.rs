@@ -493,11 +493,8 @@ impl InnoDb {
             .map(|(table, _)| (Arc::clone(&table.name), MetaMode::SharedRead))
             .collect();
         let of_programs = self.locks_of_functions(session, &functions);
-        for (name, mode) in own.iter().chain(&of_programs) {
-            self.store
-                .lock_metadata(session, name, *mode, false, true)
-                .map_err(metadata_halt)?;
-        }
+        self.lock_each(session, &own, true)?;
+        self.lock_each(session, &of_programs, true)?;
         let facts = Facts {
             locks_what_it_reads: true,
             ..Facts::default()

@@ -102,6 +102,13 @@ pub struct MetaLock {
     pub waiting: bool,
 }
 
+impl MetaLock {
+    /// Whether a session has at least this mode by it.
+    fn gives(&self, session: SessionId, mode: MetaMode) -> bool {
+        self.owner == session && !self.waiting && self.mode.covers(mode)
+    }
+}
+
 /// The metadata locks of all tables, each in the order in which they were asked for.
 #[derive(Clone, Debug, Default)]
 pub struct Metadata {
@@ -159,9 +166,7 @@ impl Metadata {
         let Some(lock) = queue.get(at) else {
             return Vec::new();
         };
-        let covers =
-            |own: &MetaLock| own.owner == lock.owner && !own.waiting && own.mode.covers(lock.mode);
-        if queue.iter().any(covers) {
+        if queue.iter().any(|own| own.gives(lock.owner, lock.mode)) {
             // It has as much already, only not for as long.
             return Vec::new();
         }
@@ -204,9 +209,7 @@ impl Store {
     ) -> Result<(), MetaRefused> {
         let queue = self.metadata().queues.get(table);
         let queue = queue.map_or(&[][..], |queue| &queue[..]);
-        let held = |l: &MetaLock| {
-            l.owner == session && !l.waiting && l.mode.covers(mode) && (l.explicit || !explicit)
-        };
+        let held = |l: &MetaLock| l.gives(session, mode) && (l.explicit || !explicit);
         let contended = queue
             .iter()
             .any(|l| l.waiting || l.mode > MetaMode::SharedWrite);
@@ -331,7 +334,7 @@ impl Store {
     /// Whether a session holds something exclusively.
     pub fn has_alone(&self, session: SessionId, name: &str) -> bool {
         let mut queue = self.metadata().queues.get(name).into_iter().flatten();
-        queue.any(|l| l.owner == session && !l.waiting && l.mode == MetaMode::Exclusive)
+        queue.any(|l| l.gives(session, MetaMode::Exclusive))
     }
 
     /// Whether somebody has locked something or wants to.

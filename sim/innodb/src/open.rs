@@ -347,7 +347,8 @@ impl InnoDb {
         }
     }
 
-    fn lock_each(
+    /// Asks for these locks in their order, until the end of the transaction.
+    pub(super) fn lock_each(
         &mut self,
         session: SessionId,
         wanted: &[Wanted],

@@ -69,13 +69,7 @@ impl Store {
         if run.replay().is_some() {
             return Ok(());
         }
-        match run.take_suspended()? {
-            None => {}
-            Some(Suspended::Unique(_)) => {
-                self.finish_wait(run.session);
-            }
-            Some(other) => panic!("{other:?} is suspended where an index waits for others"),
-        }
+        self.resume_check(run, "an index waits for others")?;
         let Value::Text(listed) = listed else {
             panic!("the journal has {listed:?} where sessions are listed")
         };

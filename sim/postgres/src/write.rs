@@ -488,6 +488,19 @@ impl Store {
         self.check_unique(run, index, key, Added::Before(own))
     }
 
+    /// Ends the wait of a check that begins again when the transaction in its way is over. `place` is for the
+    /// panic if something else has waited.
+    pub(super) fn resume_check(&mut self, run: &mut Run, place: &str) -> Result<(), Stop> {
+        match run.take_suspended()? {
+            None => {}
+            Some(Suspended::Unique(_)) => {
+                self.finish_wait(run.session);
+            }
+            Some(other) => panic!("{other:?} is suspended where {place}"),
+        }
+        Ok(())
+    }
+
     fn check_unique(
         &mut self,
         run: &mut Run,
@@ -501,13 +514,7 @@ impl Store {
             };
             return Ok(check);
         }
-        match run.take_suspended()? {
-            None => {}
-            Some(Suspended::Unique(_)) => {
-                self.finish_wait(run.session);
-            }
-            Some(other) => panic!("{other:?} is suspended where a key is checked"),
-        }
+        self.resume_check(run, "a key is checked")?;
         let (add, except) = match added {
             Added::Nothing => (None, None),
             Added::Now(version) => (Some(version), Some(version)),
@@ -606,13 +613,7 @@ impl Store {
                 other => panic!("the journal has {other:?} where rows exclude each other"),
             };
         }
-        match run.take_suspended()? {
-            None => {}
-            Some(Suspended::Unique(_)) => {
-                self.finish_wait(run.session);
-            }
-            Some(other) => panic!("{other:?} is suspended where rows exclude each other"),
-        }
+        self.resume_check(run, "rows exclude each other")?;
         let mut check = UniqueCheck::Unique;
         for &rival in rivals {
             self.read_row_lock(rival);
@@ -667,13 +668,7 @@ impl Store {
             };
             return Ok(taken);
         }
-        match run.take_suspended()? {
-            None => {}
-            Some(Suspended::Unique(_)) => {
-                self.finish_wait(run.session);
-            }
-            Some(other) => panic!("{other:?} is suspended where a name is claimed"),
-        }
+        self.resume_check(run, "a name is claimed")?;
         while let Some(maker) = self.catalog().maker(name, run.session) {
             let Some(xid) = self.xact(maker).levels[0].xids.first().copied() else {
                 break;
@@ -707,13 +702,7 @@ impl Store {
             );
             return Ok(());
         }
-        match run.take_suspended()? {
-            None => {}
-            Some(Suspended::Unique(_)) => {
-                self.finish_wait(run.session);
-            }
-            Some(other) => panic!("{other:?} is suspended where a row is changed"),
-        }
+        self.resume_check(run, "a row is changed")?;
         while let Some(changer) = self.catalog().changer(row, run.session) {
             let Some(xid) = self.xact(changer).levels[0].xids.first().copied() else {
                 break;
