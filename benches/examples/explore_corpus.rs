@@ -4,10 +4,10 @@
 use std::ops::ControlFlow;
 use std::time::Instant;
 
-use rowlock_model::verdict::{Limits, Verdict};
-use rowlock_scenarios::{Scenario, Source};
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::scenario::explorer;
+use rowlock::internals::model::verdict::{Limits, Verdict};
+use rowlock::internals::postgres::Postgres;
+use rowlock::internals::scenarios::{Scenario, Source};
+use rowlock::internals::sim::scenario::explorer;
 
 fn main() {
     for path in std::env::args().skip(1) {
@@ -20,14 +20,16 @@ fn main() {
             }
         };
         for case in &scenario.cases {
-            if case.processes.is_empty() || case.database != rowlock_model::Dialect::Postgres {
+            if case.processes.is_empty()
+                || case.database != rowlock::internals::model::Dialect::Postgres
+            {
                 continue;
             }
             let name = path.rsplit('/').next().unwrap_or(&path);
             let what = format!("{name} [{}] {}", case.variant, case.isolation);
             let db = Postgres::new(1_764_500_000_000_000);
             let start = Instant::now();
-            let explorer = match explorer(case, db, &|_, _, _| None) {
+            let explorer = match explorer(case, Box::new(db), &|_, _, _| None) {
                 Ok(explorer) => explorer.limits(Limits {
                     states: 300_000,
                     ..Limits::default()

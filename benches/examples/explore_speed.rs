@@ -3,11 +3,11 @@
 
 use std::ops::ControlFlow;
 
-use rowlock_model::verdict::Bounds;
-use rowlock_sim::explore::{Explorer, Random, Reductions};
-use rowlock_sim::toy::{self, Toy};
+use rowlock::internals::explorer::toy::{self, Toy};
+use rowlock::internals::explorer::{Explorer, Random, Reductions};
+use rowlock::internals::model::verdict::Bounds;
 
-fn workers(n: usize, m: u8, crashes: u32) -> Explorer<Toy> {
+fn workers(n: usize, m: u8, crashes: u32) -> Explorer {
     Explorer::new(Toy::new(m))
         .steps("worker", (), toy::worker)
         .count(n)

@@ -7,10 +7,10 @@
 
 use std::ops::ControlFlow;
 
-use rowlock_model::verdict::Bounds;
-use rowlock_model::{DbError, Session};
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::explore::{Control, Explorer, Random, Worker};
+use rowlock::internals::explorer::{Control, Explorer, Random, Worker};
+use rowlock::internals::model::verdict::Bounds;
+use rowlock::internals::model::{DbError, Session};
+use rowlock::internals::postgres::Postgres;
 
 /// Locks the first job that is ready and not locked.
 const LOCK: &str =
@@ -32,7 +32,7 @@ async fn worker(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     Ok(Control::Again(()))
 }
 
-fn workers(n: usize, m: usize, crashes: usize) -> Explorer<Postgres> {
+fn workers(n: usize, m: usize, crashes: usize) -> Explorer {
     let rows: Vec<String> = (1..=m).map(|id| format!("({id}, 'ready')")).collect();
     let setup = format!(
         "CREATE TABLE job (id int PRIMARY KEY, state text NOT NULL); \

@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rowlock_model::Isolation;
-use rowlock_scenarios::Source;
-use rowlock_scenarios::spec::{self, Ending, Expected, Run, Spec};
-use rowlock_sim::bench::SimBench;
+use rowlock::internals::model::Isolation;
+use rowlock::internals::scenarios::Source;
+use rowlock::internals::scenarios::spec::{self, Ending, Expected, Run, Spec};
+use rowlock::internals::sim::spec_harness::SimBench;
 
-const TIERS: &str = include_str!("../tests/isolation_suite/tiers.txt");
+const TIERS: &str = include_str!("../../sim/tests/isolation_suite/tiers.txt");
 
 /// A million rows.
 const SLOW: &[&str] = &["multiple-row-versions"];

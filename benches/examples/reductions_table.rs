@@ -6,16 +6,16 @@
 
 use std::collections::BTreeMap;
 
-use rowlock_model::Dialect;
-use rowlock_model::verdict::Limits;
-use rowlock_scenarios::{Case, Scenario, Source};
-use rowlock_sim::database::Database;
-use rowlock_sim::engine::innodb::InnoDb;
-use rowlock_sim::engine::innodb::flavour::Flavour;
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::engine::sqlite::Sqlite;
-use rowlock_sim::explore::{Reductions, Survey};
-use rowlock_sim::scenario::explorer;
+use rowlock::internals::engine::database::Engine;
+use rowlock::internals::explorer::{Reductions, Survey};
+use rowlock::internals::model::Dialect;
+use rowlock::internals::model::verdict::Limits;
+use rowlock::internals::mysql::InnoDb;
+use rowlock::internals::mysql::flavor::Flavour;
+use rowlock::internals::postgres::Postgres;
+use rowlock::internals::scenarios::{Case, Scenario, Source};
+use rowlock::internals::sim::scenario::explorer;
+use rowlock::internals::sqlite::Sqlite;
 
 /// States from which on a case has a line of its own.
 const LARGE: u64 = 1_000;
@@ -65,8 +65,8 @@ fn survey(case: &Case, reductions: Reductions) -> Option<Survey> {
     }
 }
 
-fn survey_on(case: &Case, db: impl Database, reductions: Reductions) -> Option<Survey> {
-    let explorer = explorer(case, db, &|_, _, _| None).ok()?;
+fn survey_on(case: &Case, db: impl Engine, reductions: Reductions) -> Option<Survey> {
+    let explorer = explorer(case, Box::new(db), &|_, _, _| None).ok()?;
     let limits = Limits {
         states: STATES_MAX,
         ..Limits::default()

@@ -6,13 +6,14 @@
 
 use std::ops::ControlFlow;
 
-use rowlock_model::verdict::Bounds;
-use rowlock_model::{DbError, Session, Value};
-use rowlock_sim::database::Database;
-use rowlock_sim::engine::innodb::{InnoDb, flavour::Flavour};
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::engine::sqlite::Sqlite;
-use rowlock_sim::explore::{Control, Explorer, Reductions, Worker};
+use rowlock::internals::engine::database::Engine;
+use rowlock::internals::explorer::{Control, Explorer, Reductions, Worker};
+use rowlock::internals::model::verdict::Bounds;
+use rowlock::internals::model::{DbError, Session, Value};
+use rowlock::internals::mysql::InnoDb;
+use rowlock::internals::mysql::flavor::Flavour;
+use rowlock::internals::postgres::Postgres;
+use rowlock::internals::sqlite::Sqlite;
 
 const NOW: i64 = 1_764_500_000_000_000;
 
@@ -78,7 +79,7 @@ struct Case<'a> {
     memory: bool,
 }
 
-fn explore(db: impl Database, case: Case<'_>) {
+fn explore(db: impl Engine, case: Case<'_>) {
     let rows: Vec<String> = (1..=case.rows)
         .map(|id| format!("({id}, 'ready')"))
         .collect();

@@ -5,9 +5,9 @@
 
 use std::time::Instant;
 
-use rowlock_model::Value;
-use rowlock_sim::database::{Answer, Database, Progress, Request};
-use rowlock_sim::engine::postgres::Postgres;
+use rowlock::internals::engine::database::{Answer, Backtrack, Database, Progress, Request};
+use rowlock::internals::model::Value;
+use rowlock::internals::postgres::Postgres;
 
 const CLAIM: &str = "UPDATE job SET state='running', owner=$1 WHERE id=(SELECT id FROM job \
     WHERE state='ready' ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING id";

@@ -10,7 +10,7 @@ const FINISH: &str = "UPDATE job SET state = 'done' WHERE id = $1";
 
 /// `workers` identical workers empty a table of `rows` jobs: claim one, finish it, commit, until
 /// there is none.
-pub fn queue(workers: usize, rows: usize) -> Explorer<impl rowlock::sim::database::Database> {
+pub fn queue(workers: usize, rows: usize) -> Explorer {
     let jobs: Vec<String> = (1..=rows).map(|id| format!("({id}, 'ready')")).collect();
     let setup = format!(
         "CREATE TABLE job (id int PRIMARY KEY, state text NOT NULL);
@@ -40,9 +40,9 @@ async fn work_once(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     Ok(Control::Again(()))
 }
 
-/// The four statements of [`rowlock::sim::toy`] as SQL text: a claim that locks, a mark, a commit, and
+/// The four statements of [`rowlock::internals::explorer::toy`] as SQL text: a claim that locks, a mark, a commit, and
 /// the end of the work in a transaction of its own.
-pub fn queue_sql(workers: usize, rows: usize) -> Explorer<impl rowlock::sim::database::Database> {
+pub fn queue_sql(workers: usize, rows: usize) -> Explorer {
     let jobs: Vec<String> = (1..=rows).map(|id| format!("({id}, 'ready')")).collect();
     let setup = format!(
         "CREATE TABLE job (id int PRIMARY KEY, state text NOT NULL);

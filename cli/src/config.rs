@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rowlock_model::verdict::Limits;
-use rowlock_model::{Dialect, Guarantee, Isolation};
-use rowlock_real::Target as Live;
-use rowlock_sim::explore::{Reductions, Strategy};
+use rowlock::internals::explorer::{Reductions, Strategy};
+use rowlock::internals::model::verdict::Limits;
+use rowlock::internals::model::{Dialect, Guarantee, Isolation};
+use rowlock::internals::real::Target as Live;
+
+use rowlock::run::Checkpoint;
 
 use crate::args;
 use crate::exit::Failure;
@@ -32,13 +34,6 @@ pub(crate) struct Check {
     pub(crate) jobs: usize,
     pub(crate) write_schedules: Option<PathBuf>,
     pub(crate) report: args::Report,
-}
-
-/// Where checkpoints are kept, and how often they are written.
-#[derive(Clone, Debug)]
-pub(crate) struct Checkpoint {
-    pub(crate) file: PathBuf,
-    pub(crate) every: Duration,
 }
 
 fn checkpoint(file: Option<PathBuf>, every: &str) -> Result<Option<Checkpoint>, Failure> {

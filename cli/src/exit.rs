@@ -3,7 +3,7 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use rowlock_reports::Diagnostic;
+use rowlock::internals::reports::Diagnostic;
 
 /// How a command ended. The numbers are documented in `rowlock --help` and in the README.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,13 +1,13 @@
 //! Where schedules are run: opens stages on the simulator and on live servers.
 
-use rowlock_model::{DbError, Dialect};
-use rowlock_real::RealStage;
-use rowlock_scenarios::stage::Stage;
-use rowlock_sim::engine::innodb::InnoDb;
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::engine::sqlite::Sqlite;
-use rowlock_sim::pooler::Pooler;
-use rowlock_sim::stage::SimStage;
+use rowlock::internals::engine::pooler::Pooler;
+use rowlock::internals::model::{DbError, Dialect};
+use rowlock::internals::mysql::InnoDb;
+use rowlock::internals::postgres::Postgres;
+use rowlock::internals::real::RealStage;
+use rowlock::internals::scenarios::harness::Stage;
+use rowlock::internals::sim::harness::SimStage;
+use rowlock::internals::sqlite::Sqlite;
 
 use crate::config::{Narrow, Target};
 use crate::exit::Failure;

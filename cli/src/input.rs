@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use rowlock_model::{Dialect, Isolation};
-use rowlock_reports::Diagnostic;
-use rowlock_scenarios::scenario::default_isolation;
-use rowlock_scenarios::schedule::ScheduleFile;
-use rowlock_scenarios::spec::Spec;
-use rowlock_scenarios::{FileError, Scenario, Source};
+use rowlock::internals::model::{Dialect, Isolation};
+use rowlock::internals::reports::Diagnostic;
+use rowlock::internals::scenarios::scenario::default_isolation;
+use rowlock::internals::scenarios::schedule::ScheduleFile;
+use rowlock::internals::scenarios::spec::Spec;
+use rowlock::internals::scenarios::{FileError, Scenario, Source};
 
 use crate::exit::Failure;
 

@@ -5,19 +5,14 @@ use std::process::ExitCode;
 use clap::Parser;
 
 mod args;
-mod checkpoint;
 mod command;
 mod config;
-mod exercised;
 mod exit;
-mod explore;
+mod harnesses;
 mod input;
 mod interrupt;
 mod output;
-mod question;
-mod schedule;
 mod scripts;
-mod stages;
 
 fn main() -> ExitCode {
     let args = args::Args::parse();

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anstream::{AutoStream, ColorChoice};
 use indicatif::{ProgressBar, ProgressStyle};
-use rowlock_reports::layout::{counted, grouped};
-use rowlock_reports::style::paint;
-use rowlock_reports::{Manner, Palette};
+use rowlock::internals::reports::layout::{counted, grouped};
+use rowlock::internals::reports::style::paint;
+use rowlock::internals::reports::{Manner, Palette};
 
-use rowlock_sim::explore::Progress;
+use rowlock::internals::explorer::Progress;
 
 use crate::args::{Colour, Global};
 use crate::exit::Failure;

@@ -1,10 +1,10 @@
 //! The schedules that a command is to run: schedule files, and pinned schedules of scenarios.
 
-use rowlock_model::ErrorClass;
-use rowlock_reports::{Case as Named, Diagnostic};
-use rowlock_scenarios::pinned::Pinned;
-use rowlock_scenarios::replay::{ReplayError, Script};
-use rowlock_scenarios::{Case, Scenario};
+use rowlock::internals::model::ErrorClass;
+use rowlock::internals::reports::{Case as Named, Diagnostic};
+use rowlock::internals::scenarios::pinned::Pinned;
+use rowlock::internals::scenarios::replay::{ReplayError, Script};
+use rowlock::internals::scenarios::{Case, Scenario};
 
 use crate::config::Narrow;
 use crate::exit::Failure;

@@ -13,7 +13,7 @@ use std::sync::OnceLock;
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use rowlock::Dialect;
-use rowlock::real::server::{self, PostgresServer};
+use rowlock::internals::real::server::{self, PostgresServer};
 
 type TestResult = Result<(), Failed>;
 

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use rowlock_model::DbError;
-use rowlock_real::server;
-use rowlock_scenarios::mysqltest;
-use rowlock_sim::engine::innodb::InnoDb;
-use rowlock_sim::engine::innodb::flavour::Flavour;
-use rowlock_sim::stage::SimStage;
+use rowlock::internals::model::DbError;
+use rowlock::internals::mysql::InnoDb;
+use rowlock::internals::mysql::flavor::Flavour;
+use rowlock::internals::real::server;
+use rowlock::internals::scenarios::mysqltest;
+use rowlock::internals::sim::harness::SimStage;
 
 const FILES: &str = include_str!("mysqltest/simulated.txt");
 

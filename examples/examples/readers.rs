@@ -9,10 +9,10 @@
 
 use std::error::Error;
 
-use rowlock::model::schedule::{SessionId, Statement};
-use rowlock::scenarios::stage::{Answer, Stage};
-use rowlock::sim::engine::postgres::Postgres;
-use rowlock::sim::stage::SimStage;
+use rowlock::internals::model::schedule::{SessionId, Statement};
+use rowlock::internals::postgres::Postgres;
+use rowlock::internals::scenarios::harness::{Answer, Stage};
+use rowlock::internals::sim::harness::SimStage;
 use rowlock::{ErrorClass, Isolation};
 
 const SETUP: &str = "CREATE TABLE account (name text PRIMARY KEY, n int NOT NULL);

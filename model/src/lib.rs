@@ -8,19 +8,14 @@
 //! * [`claim`], [`guard`], [`retry`] and [`paths`] are code that services run and the explorer checks.
 //! * [`schedule`] names every choice that an explorer can make, [`verdict`] what it concludes.
 
-pub mod claim;
 pub mod dialect;
 pub mod error;
-#[cfg(all(test, not(loom)))]
-pub(crate) mod fake;
 pub mod guarantee;
-pub mod guard;
+pub mod invariants;
 pub mod outcome;
-pub mod paths;
-pub mod retry;
 pub mod schedule;
+pub mod server_id;
 pub mod session;
-pub mod sync;
 pub mod value;
 pub mod verdict;
 

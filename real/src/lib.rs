@@ -8,27 +8,27 @@
 //! Nothing here runs against a database that is not ours or not marked as disposable (see
 //! [`Target`]), and no message repeats a password.
 
-mod bench;
 mod directory;
 mod error;
+mod harness;
 mod host;
 mod iso;
 mod mysql;
 mod postgres;
 pub mod server;
 mod session;
+mod spec_harness;
 mod sqlite;
-mod stage;
 mod statement;
 mod tap;
 mod target;
 
-pub use bench::LiveBench;
 pub use error::UrlError;
+pub use harness::{DeadlockTimeouts, RealStage};
 pub use host::{RealHost, RealTask};
 pub use mysql::MySqlTarget;
 pub use postgres::PostgresTarget;
 pub use session::RealSession;
+pub use spec_harness::LiveBench;
 pub use sqlite::{Journal, SqliteTarget};
-pub use stage::{DeadlockTimeouts, RealStage};
 pub use target::{Connector, Target, TargetError};

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::{Isolation, Notice};
+use rowlock_scenarios::harness::StageError;
 use rowlock_scenarios::spec::{Bench, Notification, Refusal, Rest, Results, Seat, Table};
-use rowlock_scenarios::stage::StageError;
 use tokio::runtime::Runtime;
 
+use crate::harness::postgres::PostgresStage;
+use crate::harness::{DeadlockTimeouts, failed, failure, runtime};
 use crate::postgres::{PostgresLink, RawLink, message};
 use crate::server::PostgresServer;
-use crate::stage::{DeadlockTimeouts, failed, failure, postgres::PostgresStage, runtime};
 use crate::target::Target;
 
 /// How long a query may run that nobody under test blocks.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use rowlock_model::{Dialect, TransactionStatus};
-use rowlock_scenarios::sqltext;
+use rowlock_scenarios::sql_text;
 
 /// The words, semicolons and parentheses of a text.
 fn tokens(sql: &str, dialect: Dialect) -> impl Iterator<Item = (Range<usize>, &str)> {
@@ -14,7 +14,7 @@ fn tokens(sql: &str, dialect: Dialect) -> impl Iterator<Item = (Range<usize>, &s
         while at < sql.len() {
             let rest = &sql[at..];
             let first = rest.chars().next()?;
-            let length = if let Some(end) = sqltext::opaque_end(sql, at, dialect) {
+            let length = if let Some(end) = sql_text::opaque_end(sql, at, dialect) {
                 end - at
             } else if first.is_alphanumeric() || first == '_' {
                 rest.find(|c: char| !c.is_alphanumeric() && c != '_' && c != '$')

@@ -11,16 +11,16 @@
 pub mod diagnose;
 pub mod frame;
 pub mod json;
-pub mod lanes;
 pub mod layout;
 pub mod pinned;
 pub mod replay;
 pub mod shorten;
 pub mod style;
 pub mod terminal;
+pub mod timeline;
 
 pub use diagnose::Diagnostic;
 pub use frame::Frame;
-pub use lanes::Lanes;
 pub use style::Palette;
 pub use terminal::{Case, CaseResult, Columns, Manner, Tally};
+pub use timeline::Lanes;

@@ -123,7 +123,7 @@ mod tests {
     use rowlock_scenarios::{Scenario, Source};
 
     use super::*;
-    use crate::lanes::Lanes;
+    use crate::timeline::Lanes;
 
     #[test]
     fn expected_outcomes_are_drawn_as_found_ones() {

@@ -9,10 +9,10 @@ use serde::Serialize;
 
 use crate::frame::Frame;
 use crate::json::{self, CaseKeys, SCHEMA};
-use crate::lanes::Lanes;
 use crate::layout::{counted, filler};
 use crate::style::paint;
 use crate::terminal::{Case, Columns, Manner};
+use crate::timeline::Lanes;
 
 /// A schedule that was run.
 #[derive(Clone, Debug, PartialEq, Eq)]

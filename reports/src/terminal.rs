@@ -8,9 +8,9 @@ use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
 use rowlock_model::{Dialect, Isolation, Outcome};
 
 use crate::frame::Frame;
-use crate::lanes::Lanes;
 use crate::layout::{counted, filler, width};
 use crate::style::{Palette, paint};
+use crate::timeline::Lanes;
 
 /// What was examined: one variant of a scenario on one database at one level.
 #[derive(Clone, Debug, PartialEq, Eq)]

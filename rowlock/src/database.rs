@@ -1,35 +1,69 @@
 //! Simulated databases by name.
 
-use rowlock_sim::engine::innodb::InnoDb;
-use rowlock_sim::engine::innodb::flavour::Flavour;
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::engine::sqlite::Sqlite;
-use rowlock_sim::pooler::Pooler;
+use rowlock_engine::database::BoxedEngine;
+#[cfg(feature = "postgres")]
+use rowlock_engine::pooler::Pooler;
+use rowlock_model::Dialect;
+#[cfg(feature = "mysql")]
+use rowlock_mysql::InnoDb;
+#[cfg(feature = "mysql")]
+use rowlock_mysql::flavor::Flavour;
+#[cfg(feature = "postgres")]
+use rowlock_postgres::Postgres;
+#[cfg(feature = "sqlite")]
+use rowlock_sqlite::Sqlite;
 
 /// An empty database on a simulated PostgreSQL server.
+#[cfg(feature = "postgres")]
 pub fn postgres() -> Postgres {
     Postgres::default()
 }
 
 /// The same behind a pooler in transaction mode (PgBouncer) with so many server connections: which
 /// of them a transaction gets is open.
+#[cfg(feature = "postgres")]
 pub fn pooled_postgres(connections: u8) -> Pooler<Postgres> {
     Pooler::new(Postgres::default(), connections)
 }
 
 /// An empty database on a simulated MySQL 9.7. [`InnoDb::with_found_rows`] makes its clients count matched
 /// rows, as those of many drivers do.
+#[cfg(feature = "mysql")]
 pub fn mysql() -> InnoDb {
     InnoDb::new(Flavour::MYSQL)
 }
 
 /// An empty database on a simulated MariaDB 10.11.
+#[cfg(feature = "mysql")]
 pub fn mariadb() -> InnoDb {
     InnoDb::new(Flavour::MARIADB_10_11)
 }
 
 /// An empty file on simulated SQLite, with a rollback journal (`PRAGMA journal_mode = wal` in the
 /// set-up makes that a write-ahead log).
+#[cfg(feature = "sqlite")]
 pub fn sqlite() -> Sqlite {
     Sqlite::default()
+}
+
+/// Returns an empty simulated server, or `None` if the dialect's Cargo feature is disabled.
+///
+/// `pool_size` is the number of server connections of a PostgreSQL pooler, or `None` for no pooler.
+#[cfg_attr(not(feature = "postgres"), expect(unused_variables))]
+pub(crate) fn simulator(dialect: Dialect, pool_size: Option<u8>) -> Option<BoxedEngine> {
+    match dialect {
+        #[cfg(feature = "postgres")]
+        Dialect::Postgres => Some(match pool_size {
+            Some(size) => Box::new(pooled_postgres(size)),
+            None => Box::new(postgres()),
+        }),
+        #[cfg(feature = "mysql")]
+        Dialect::MySql => Some(Box::new(mysql())),
+        #[cfg(feature = "mysql")]
+        Dialect::MariaDb => Some(Box::new(mariadb())),
+        #[cfg(feature = "sqlite")]
+        Dialect::Sqlite => Some(Box::new(sqlite())),
+        #[cfg(not(all(feature = "postgres", feature = "mysql", feature = "sqlite")))]
+        _ => None,
+    }
 }

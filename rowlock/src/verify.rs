@@ -3,14 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use rowlock_engine::server_ids::numbers_of;
+use rowlock_explorer::Explorer;
 use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_reports::{Manner, Palette, terminal};
 use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
-use rowlock_sim::database::Database;
-use rowlock_sim::explore::Explorer;
-use rowlock_sim::numbers_of;
 
 /// Names a schedule file: the test that wrote it follows that schedule instead of exploring.
 const REPLAY_VARIABLE: &str = "ROWLOCK_REPLAY";
@@ -42,7 +41,7 @@ pub trait Verify: Sized {
     fn assert_violated(self, name: &str) -> Violation;
 }
 
-impl<D: Database> Verify for Explorer<D> {
+impl Verify for Explorer {
     fn assert_holds(self) -> Exploration {
         let test = TestName::current();
         let about = About::of(&self, &test);
@@ -100,7 +99,7 @@ struct About {
 }
 
 impl About {
-    fn of<D: Database>(explorer: &Explorer<D>, test: &TestName) -> About {
+    fn of(explorer: &Explorer, test: &TestName) -> About {
         let processes = explorer.specs().iter().flat_map(|spec| {
             let label = |i: usize| match spec.count {
                 1 => spec.name.clone(),
@@ -204,7 +203,7 @@ fn replay_file(test: &TestName) -> Option<ScheduleFile> {
 }
 
 /// Runs the code under test along a schedule.
-fn replay<D: Database>(explorer: Explorer<D>, file: &ScheduleFile) -> Exploration {
+fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
     let bounds = explorer.fault_bounds().clone();
     let replayed = match explorer.replay(&file.schedule) {
         Ok(replayed) => replayed,

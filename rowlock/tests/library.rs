@@ -38,7 +38,7 @@ async fn claim_locked(session: &mut impl Session) -> Result<(), DbError> {
     Ok(())
 }
 
-fn queue() -> Explorer<impl rowlock::sim::database::Database> {
+fn queue() -> Explorer {
     Explorer::new(rowlock::postgres())
         .setup(
             "CREATE TABLE job (id int PRIMARY KEY, state text, runs int);
@@ -47,7 +47,7 @@ fn queue() -> Explorer<impl rowlock::sim::database::Database> {
         .always("a job runs once", "SELECT id FROM job WHERE runs > 1")
 }
 
-fn broken() -> Explorer<impl rowlock::sim::database::Database> {
+fn broken() -> Explorer {
     queue()
         .process("worker", |mut worker| async move {
             claim(&mut worker.session()).await
@@ -146,9 +146,7 @@ fn only_when_called() {
 }
 
 /// A flag that says who has the lock, set by whoever changes the row: right as long as changed rows are counted.
-fn flag(
-    db: impl rowlock::sim::database::Database,
-) -> Explorer<impl rowlock::sim::database::Database> {
+fn flag(db: impl rowlock::Engine) -> Explorer {
     Explorer::new(db)
         .setup(
             "CREATE TABLE guard (id int PRIMARY KEY, taken int, holders int);

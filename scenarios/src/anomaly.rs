@@ -11,7 +11,7 @@ use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{DbError, Isolation, Reply};
 use serde::Deserialize;
 
-use crate::stage::{Answer, Completion, Stage, StageError};
+use crate::harness::{Answer, Completion, Stage, StageError};
 
 /// A script with what tells the anomaly from its absence.
 #[derive(Clone, Debug, Deserialize)]

@@ -6,7 +6,7 @@ use rowlock_model::Dialect;
 
 use crate::expr::Name;
 use crate::source::{Problem, Text};
-use crate::sqltext::{after_word, opaque_end};
+use crate::sql_text::{after_word, opaque_end};
 
 /// A statement with its arguments still to be looked up.
 #[derive(Clone, Debug, PartialEq, Eq)]

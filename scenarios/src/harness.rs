@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use rowlock_model::schedule::{SessionId, Statement};
+use rowlock_model::server_id::Numbered;
 use rowlock_model::{Batch, DbError, Dialect, Isolation, Reply};
 
 /// The stage itself failed (server unreachable, not disposable, lost): not an answer of a session.
@@ -50,15 +51,6 @@ pub struct Paused {
     pub session: SessionId,
     /// The row that it will lock next: `job (0,2)`; empty if the stage does not know.
     pub before: String,
-}
-
-/// What a server numbers by itself, so that the same thing has another number on another server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Numbered {
-    /// A session: `pg_backend_pid()`, `CONNECTION_ID()`.
-    Process,
-    /// A transaction: `pg_current_xact_id()`.
-    Transaction,
 }
 
 /// One of several ways in which a server may go on, as a simulated stage took it.

@@ -6,6 +6,7 @@ pub mod actor;
 pub mod anomaly;
 pub mod binding;
 pub mod expr;
+pub mod harness;
 pub mod monitor;
 pub mod mysqltest;
 pub mod pinned;
@@ -15,8 +16,7 @@ pub mod schedule;
 pub mod script;
 pub mod source;
 pub mod spec;
-pub mod sqltext;
-pub mod stage;
+pub mod sql_text;
 
 pub use scenario::{Case, Scenario};
 pub use source::{FileError, Source};

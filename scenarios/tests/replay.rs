@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{Column, DbError, Dialect, Isolation, Reply, Value};
+use rowlock_scenarios::harness::{Answer, Blocked, Completion, Stage, StageError};
 use rowlock_scenarios::replay::{
     Conclusion, Replay, ReplayError, Script, StepVerdict, mirror, replay,
 };
 use rowlock_scenarios::schedule::ScheduleFile;
-use rowlock_scenarios::stage::{Answer, Blocked, Completion, Stage, StageError};
 use rowlock_scenarios::{Scenario, Source};
 
 /// `SELECT n` returns a row, `LOCK` waits for the one lock, `FREE` gives it up, `FAIL` is refused.

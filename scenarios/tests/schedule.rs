@@ -8,13 +8,13 @@ use proptest::prelude::*;
 use rowlock_model::schedule::{
     Choice, Event, Granularity, Loss, ProcessId, RequestId, Schedule, SessionId, Statement,
 };
+use rowlock_model::server_id::Numbered;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{
     Column, DbError, Dialect, ErrorClass, Isolation, Notice, Outcome, Reply, Value,
 };
 use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
-use rowlock_scenarios::stage::Numbered;
 use rust_decimal::Decimal;
 
 /// Texts that are likely to be mistaken for syntax, and any other.

@@ -3,13 +3,15 @@
 use std::fmt;
 use std::time::Duration;
 
+use rowlock_engine::database::{BoxedEngine, Engine};
 use rowlock_model::schedule::{Granularity, SessionId, Statement};
+use rowlock_model::server_id::Numbered;
 use rowlock_model::{DbError, Dialect, Isolation, Reply};
-use rowlock_scenarios::stage::{
-    Answer, Blocked, Completion, Decision, Numbered, PausePlan, Paused, Stage, StageError,
+use rowlock_scenarios::harness::{
+    Answer, Blocked, Completion, Decision, PausePlan, Paused, Stage, StageError,
 };
 
-use crate::database::{self, Database, Internal, Progress, Request};
+use rowlock_engine::database::{self, Internal, Progress, Request};
 
 /// A session on the stage.
 #[derive(Clone, Debug)]
@@ -24,9 +26,9 @@ struct Seat {
 ///
 /// Where a server leaves open which of several sessions goes on first, [`Stage::settle`] takes the
 /// one that has waited longest.
-pub struct SimStage<D> {
-    fresh: Box<dyn FnMut() -> D>,
-    db: D,
+pub struct SimStage {
+    fresh: Box<dyn FnMut() -> BoxedEngine>,
+    db: BoxedEngine,
     version: String,
     seats: Vec<Seat>,
     /// Sessions that wait, longest first.
@@ -41,7 +43,7 @@ pub struct SimStage<D> {
     held: Vec<SessionId>,
 }
 
-impl<D: fmt::Debug> fmt::Debug for SimStage<D> {
+impl fmt::Debug for SimStage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SimStage")
             .field("db", &self.db)
@@ -63,10 +65,14 @@ fn answer(answer: database::Answer) -> Answer {
     }
 }
 
-impl<D: Database> SimStage<D> {
+impl SimStage {
     /// A stage whose databases, one for each [`Stage::reset`], come from `fresh`. The version is
     /// for reports: `simulated PostgreSQL 15`.
-    pub fn new(version: impl Into<String>, mut fresh: impl FnMut() -> D + 'static) -> SimStage<D> {
+    pub fn new<D: Engine>(
+        version: impl Into<String>,
+        mut create: impl FnMut() -> D + 'static,
+    ) -> SimStage {
+        let mut fresh = move || -> BoxedEngine { Box::new(create()) };
         let mut db = fresh();
         db.keep_views();
         SimStage {
@@ -84,7 +90,7 @@ impl<D: Database> SimStage<D> {
     }
 
     /// The database, to look at it.
-    pub fn database(&mut self) -> &mut D {
+    pub fn database(&mut self) -> &mut BoxedEngine {
         &mut self.db
     }
 
@@ -196,7 +202,7 @@ impl<D: Database> SimStage<D> {
     }
 }
 
-impl<D: Database> Stage for SimStage<D> {
+impl Stage for SimStage {
     fn dialect(&self) -> Dialect {
         self.db.dialect()
     }
@@ -330,7 +336,7 @@ impl<D: Database> Stage for SimStage<D> {
     }
 
     fn numbered(&self, number: i64) -> Option<Numbered> {
-        crate::numbered(self.db.dialect(), number)
+        rowlock_engine::server_ids::numbered(self.db.dialect(), number)
     }
 
     fn decide(&mut self, ways: &[u16]) {
@@ -439,7 +445,7 @@ impl<D: Database> Stage for SimStage<D> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::toy::{Mutant, Toy};
+    use rowlock_explorer::toy::{Mutant, Toy};
 
     fn statement(sql: &str) -> Statement {
         Statement {
@@ -457,7 +463,7 @@ mod tests {
         for session in &sessions {
             stage.send(*session, &statement("claim")).unwrap();
         }
-        let done = |stage: &mut SimStage<Toy>, first| -> Vec<u8> {
+        let done = |stage: &mut SimStage, first| -> Vec<u8> {
             let completions = stage.settle(first).unwrap();
             completions.iter().map(|c| c.session.0).collect()
         };

@@ -1,35 +1,16 @@
-//! The explorer, and the simulated databases that it explores. Deterministic, single-threaded, no async
-//! runtime.
+//! Runs scenarios, schedules and isolation specs on the simulated databases.
 //!
-//! * [`explore`] explores interleavings.
-//! * [`host`] is the simulated side of the seam: sessions, hosts, tasks.
-//! * [`mod@remember`] runs a statement once in each state of a server.
-//! * [`actor`] has the processes of scenario files that are written in Rust.
-//! * [`scenario`] turns a case of a scenario file into an exploration.
-//! * [`stage`] runs schedules that others decide.
-//! * [`mod@bench`] runs PostgreSQL's isolation specs.
-//! * [`toy`] is a database of four statements, for tests and benchmarks of the explorer.
+//! This crate connects the file formats of `rowlock-scenarios` to the explorer and to the simulated
+//! servers, each of which is a crate in a neighboring directory. Like those crates, it is
+//! deterministic and single-threaded.
 //!
-//! The servers are crates of their own, in the folders beside `src`, so that a change to one of them
-//! builds quickly; they come back here as [`engine`], with what they stand on.
+//! * [`scenario`] builds an explorer from one case of a scenario file.
+//! * [`actor`] implements the scenario processes that are written in Rust.
+//! * [`harness`] replays a given schedule.
+//! * `spec_harness` runs PostgreSQL's isolation specs (feature `postgres`).
 
 pub mod actor;
-pub mod bench;
-pub mod explore;
-pub mod host;
-pub mod remember;
+pub mod harness;
 pub mod scenario;
-pub mod stage;
-pub mod toy;
-
-pub use rowlock_engine::numbers::{numbered, numbers_of};
-pub use rowlock_engine::{database, pooler, trace, world};
-pub use rowlock_loose as loose;
-pub use rowlock_postgres::{plan, sql};
-
-/// The simulated servers.
-pub mod engine {
-    pub use rowlock_innodb as innodb;
-    pub use rowlock_postgres as postgres;
-    pub use rowlock_sqlite as sqlite;
-}
+#[cfg(feature = "postgres")]
+pub mod spec_harness;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rowlock_engine::database::BoxedEngine;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{Host as _, Row, Value};
 use rowlock_scenarios::actor::{EVENT_NOTE, Progress, step};
@@ -12,12 +13,12 @@ use rowlock_scenarios::scenario::{Body, Case, Event, Process, Test, When};
 use rowlock_scenarios::script::{self, Script, ScriptState, Told};
 
 use crate::actor;
-use crate::database::{Answer, Database};
-use crate::explore::{
+use rowlock_engine::database::Answer;
+use rowlock_explorer::runtime::SimHost;
+use rowlock_explorer::{
     Control, Explorer, Failure, Inspect, Monitor, ProcessSpec, Remark, Seen, StepEnding, What,
     Worker,
 };
-use crate::host::SimHost;
 
 /// Code in Rust that scenarios name as `actor = "..."`: gives the process that runs it, or says
 /// what is wrong with its parameters; `None` if it is none of the caller's, but perhaps one of
@@ -40,11 +41,11 @@ pub struct CaseError {
 ///
 /// # Errors
 /// An actor that does not exist, or does not take its parameters.
-pub fn explorer<D: Database>(
+pub fn explorer(
     case: &Case,
-    mut db: D,
+    mut db: BoxedEngine,
     actors: &Actors<'_>,
-) -> Result<Explorer<D>, CaseError> {
+) -> Result<Explorer, CaseError> {
     if let Err(error) = db.pool(case.pooler) {
         return Err(CaseError {
             process: "pooler".into(),
@@ -55,7 +56,7 @@ pub fn explorer<D: Database>(
     // Scripts count their rounds themselves: one of them is many rounds of a step function.
     let mut bounds = case.bounds.clone();
     bounds.rounds = 0;
-    let mut explorer = Explorer::new(db)
+    let mut explorer = Explorer::from_boxed(db)
         .bounds(bounds)
         .granularity(case.granularity);
     if !case.needs_contention {
@@ -114,7 +115,7 @@ fn spec(
             scripted(
                 script
                     .ok_or_else(|| failed("it has no steps".to_owned()))?
-                    .shared(|| SimHost.process_name()),
+                    .shared(|| SimHost::default().process_name()),
                 process,
             )
         }
@@ -185,7 +186,7 @@ impl StepEnding<ScriptState> for Round {
     }
 }
 
-fn properties<D: Database>(mut explorer: Explorer<D>, case: &Case) -> Explorer<D> {
+fn properties(mut explorer: Explorer, case: &Case) -> Explorer {
     for property in &case.properties {
         let Test::Sql(sql) = &property.test else {
             continue;

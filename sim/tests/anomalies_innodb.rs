@@ -1,10 +1,10 @@
 //! The matrix of isolation anomalies on simulated MySQL and MariaDB: every cell as it was observed on the
 //! server (`anomalies/matrix.tsv`).
 
+use rowlock_mysql::InnoDb;
+use rowlock_mysql::flavor::Flavour;
 use rowlock_scenarios::anomaly::{self, Cell};
-use rowlock_sim::engine::innodb::InnoDb;
-use rowlock_sim::engine::innodb::flavour::Flavour;
-use rowlock_sim::stage::SimStage;
+use rowlock_sim::harness::SimStage;
 
 /// The server that a cell was observed on.
 fn flavour(cell: &Cell) -> Option<Flavour> {

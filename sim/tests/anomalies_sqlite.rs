@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use rowlock_scenarios::anomaly::{self, Cell};
-use rowlock_sim::engine::sqlite::Sqlite;
-use rowlock_sim::stage::SimStage;
+use rowlock_sim::harness::SimStage;
+use rowlock_sqlite::Sqlite;
 
 fn read(name: &str) -> String {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/anomalies");

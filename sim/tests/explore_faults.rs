@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use rowlock_engine::database::Answer;
+use rowlock_explorer::{Explorer, Inspect, Monitor, Remark, Seen, Watch, What, Worker};
 use rowlock_model::schedule::{Choice, Loss};
 use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
 use rowlock_model::{DbError, ErrorClass, Host, Session, Value};
-use rowlock_sim::database::Answer;
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::explore::{Explorer, Inspect, Monitor, Remark, Seen, Watch, What, Worker};
+use rowlock_postgres::Postgres;
 
 /// 2025-11-30 10:53:20 UTC.
 const START_MICROS: i64 = 1_764_500_000_000_000;
@@ -15,11 +15,11 @@ const START_MICROS: i64 = 1_764_500_000_000_000;
 const JOB: &str = "CREATE TABLE job (id INT PRIMARY KEY, n INT NOT NULL, until TIMESTAMPTZ);
     INSERT INTO job VALUES (1, 0, '2025-11-30 10:53:30+00')";
 
-fn explorer() -> Explorer<Postgres> {
+fn explorer() -> Explorer {
     Explorer::new(Postgres::new(START_MICROS)).setup(JOB)
 }
 
-fn run(explorer: Explorer<Postgres>) -> Exploration {
+fn run(explorer: Explorer) -> Exploration {
     explorer.run().unwrap_or_else(|error| panic!("{error}"))
 }
 
@@ -102,7 +102,7 @@ impl Monitor for LockOfTheDead {
     }
 }
 
-fn crash(mut explorer: Explorer<Postgres>) -> Explorer<Postgres> {
+fn crash(mut explorer: Explorer) -> Explorer {
     explorer = explorer
         .process("holder", holder)
         .process("other", impatient);
@@ -142,7 +142,7 @@ async fn increments(mut worker: Worker) -> Result<(), DbError> {
     Ok(())
 }
 
-fn lossy(explorer: Explorer<Postgres>) -> Explorer<Postgres> {
+fn lossy(explorer: Explorer) -> Explorer {
     explorer
         .process("p", increments)
         .without_contention()
@@ -268,10 +268,10 @@ fn a_cancelled_request_leaves_its_transaction_open() {
     let request = |worker: Worker, ()| async move {
         holder(worker)
             .await
-            .map(|()| rowlock_sim::explore::Control::<()>::Done)
+            .map(|()| rowlock_explorer::Control::<()>::Done)
     };
     let found = violation(run(explorer()
-        .add(rowlock_sim::explore::ProcessSpec::steps("handler", (), request).cancellable())
+        .add(rowlock_explorer::ProcessSpec::steps("handler", (), request).cancellable())
         .without_contention()
         .monitor(Watch::new(
             "no transaction in a transaction",

@@ -1,9 +1,9 @@
 //! Scenarios of steps on simulated MySQL and MariaDB: switches between two record locks of one statement.
 
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_mysql::InnoDb;
+use rowlock_mysql::flavor::Flavour;
 use rowlock_scenarios::{Scenario, Source};
-use rowlock_sim::engine::innodb::InnoDb;
-use rowlock_sim::engine::innodb::flavour::Flavour;
 use rowlock_sim::scenario::explorer;
 
 fn explore(flavour: Flavour, toml: &str) -> Exploration {
@@ -15,7 +15,11 @@ fn explore(flavour: Flavour, toml: &str) -> Exploration {
     let text = format!("title = 't'\ndatabases = ['{database}']\n{toml}");
     let scenario = Scenario::parse(Source::new("test.toml", text));
     let scenario = scenario.unwrap_or_else(|error| panic!("{error}"));
-    let explorer = explorer(&scenario.cases[0], InnoDb::new(flavour), &|_, _, _| None);
+    let explorer = explorer(
+        &scenario.cases[0],
+        Box::new(InnoDb::new(flavour)),
+        &|_, _, _| None,
+    );
     let explorer = explorer.expect("there is no actor");
     explorer.run().unwrap_or_else(|error| panic!("{error}"))
 }

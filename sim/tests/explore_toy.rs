@@ -6,17 +6,17 @@
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rowlock_model::schedule::Choice;
-use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
-use rowlock_model::{Host, Session};
-use rowlock_sim::explore::Strategy;
-use rowlock_sim::explore::{
+use rowlock_explorer::Strategy;
+use rowlock_explorer::toy::{self, Mutant, Toy};
+use rowlock_explorer::{
     Control, Detailed, ExploreError, Explorer, Inspect, Monitor, Random, Reductions, Remark, Seen,
     Worker,
 };
-use rowlock_sim::toy::{self, Mutant, Toy};
+use rowlock_model::schedule::Choice;
+use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
+use rowlock_model::{Host, Session};
 
-fn workers(toy: Toy, n: usize, crashes: u32) -> Explorer<Toy> {
+fn workers(toy: Toy, n: usize, crashes: u32) -> Explorer {
     Explorer::new(toy)
         .steps("worker", (), toy::worker)
         .count(n)
@@ -28,7 +28,7 @@ fn workers(toy: Toy, n: usize, crashes: u32) -> Explorer<Toy> {
         .reductions(Reductions::NONE)
 }
 
-fn run(explorer: Explorer<Toy>) -> Detailed {
+fn run(explorer: Explorer) -> Detailed {
     explorer
         .run_detailed(&mut |_| ControlFlow::Continue(()))
         .expect("the exploration can be carried out")
@@ -216,8 +216,8 @@ impl Monitor for OneHolder {
     }
 
     fn see(&self, holders: &mut Self::State, seen: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
-        use rowlock_sim::database::Answer;
-        use rowlock_sim::explore::What;
+        use rowlock_engine::database::Answer;
+        use rowlock_explorer::What;
         let Some(process) = seen.process else {
             return Remark::Fine;
         };
@@ -494,8 +494,8 @@ fn tasks_timers_and_notifications_of_one_process() {
         .bounds(bounds)
         .without_contention()
         .monitor(
-            rowlock_sim::explore::Watch::new("it gives up", |seen| match seen.what {
-                rowlock_sim::explore::What::Note { values, .. }
+            rowlock_explorer::Watch::new("it gives up", |seen| match seen.what {
+                rowlock_explorer::What::Note { values, .. }
                     if values[0].as_bool() == Some(true) =>
                 {
                     Remark::Happened

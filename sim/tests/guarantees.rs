@@ -1,23 +1,23 @@
 //! Guarantees that need no query: known anomalies are found and named where the servers allow them,
 //! and nothing is found where they do not.
 
+use rowlock_engine::database::Engine;
+use rowlock_explorer::{Explorer, ProcessSpec, Worker};
 use rowlock_model::verdict::{Bounds, Limits, Verdict, Violation};
 use rowlock_model::{Guarantee, Isolation, Session as _};
+use rowlock_mysql::InnoDb;
+use rowlock_mysql::flavor::Flavour;
+use rowlock_postgres::Postgres;
 use rowlock_scenarios::anomaly::{self, Cell};
-use rowlock_sim::database::Database;
-use rowlock_sim::engine::innodb::InnoDb;
-use rowlock_sim::engine::innodb::flavour::Flavour;
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::engine::sqlite::Sqlite;
-use rowlock_sim::explore::{Explorer, ProcessSpec, Worker};
+use rowlock_sqlite::Sqlite;
 
 /// A process that sends these statements and ends at the first error.
-fn process<D: Database>(
-    explorer: Explorer<D>,
+fn process(
+    explorer: Explorer,
     name: &str,
     level: Isolation,
     statements: &'static [&'static str],
-) -> Explorer<D> {
+) -> Explorer {
     let run = move |mut worker: Worker| async move {
         let mut session = worker.session();
         for statement in statements {
@@ -33,7 +33,7 @@ fn process<D: Database>(
 const TABLE: &str = "CREATE TABLE t (id INT PRIMARY KEY, v INT NOT NULL); \
     INSERT INTO t VALUES (1, 10), (2, 10)";
 
-fn explore<D: Database>(
+fn explore<D: Engine + Clone>(
     db: D,
     level: Isolation,
     programs: &[&'static [&'static str]],
@@ -106,7 +106,11 @@ const ATOMIC: [&[&str]; 2] = [
     &["BEGIN", "UPDATE t SET v = v + 1 WHERE id = 1", "COMMIT"],
 ];
 
-fn serializable(db: impl Database, level: Isolation, programs: &[&'static [&'static str]]) -> bool {
+fn serializable(
+    db: impl Engine + Clone,
+    level: Isolation,
+    programs: &[&'static [&'static str]],
+) -> bool {
     let found = explore(db, level, programs, &[Guarantee::Serializable]);
     if let Some(violation) = &found {
         assert_eq!(violation.property, "serializable");
@@ -239,7 +243,7 @@ fn who_is_done_leaves_nothing_behind() {
 /// Whoever closes a session, or loses it, leaves nothing behind: the server ends it.
 #[test]
 fn who_is_gone_leaves_nothing_behind() {
-    fn leaks<D: Database>(db: D) -> Verdict {
+    fn leaks<D: Engine + Clone>(db: D) -> Verdict {
         let run = |mut worker: Worker| async move {
             let mut session = worker.session();
             let _ = session.exec("BEGIN", &[]).await;
@@ -264,7 +268,7 @@ fn who_is_gone_leaves_nothing_behind() {
 }
 
 /// What is found of this anomaly on a database, whatever the order of statements.
-fn found<D: Database>(
+fn found<D: Engine + Clone>(
     db: D,
     level: Isolation,
     programs: &[&'static [&'static str]],
@@ -459,7 +463,7 @@ fn compare(wanted: impl Fn(&Cell) -> bool) -> (usize, Vec<String>) {
     (count, different)
 }
 
-fn explore_cell<D: Database>(
+fn explore_cell<D: Engine + Clone>(
     db: D,
     anomaly: &anomaly::Anomaly,
     level: &anomaly::Level,

@@ -1,13 +1,11 @@
 //! Scripts of several sessions, compared step by step with transcripts of the servers
 //! (`innodb/experiments.txt`): replies, who blocks whom, who goes on, lock lists.
 
-mod innodb;
-
 use std::collections::BTreeMap;
 
-use innodb::{Outcome, Server, Target, report, result_text};
-use rowlock_sim::database::Database;
-use rowlock_sim::engine::innodb::session::Waiting;
+use crate::innodb::{Outcome, Server, Target, report, result_text};
+use rowlock_engine::database::Database;
+use rowlock_mysql::session::state::Waiting;
 
 #[derive(Default)]
 struct Experiment {
@@ -180,7 +178,7 @@ impl Run {
                 let admin = self.server.session("ADM");
                 if let Outcome::Done(Ok(reply)) = self.server.send(admin, what) {
                     self.events
-                        .push(format!("ADM {}", innodb::rows_text(&reply)));
+                        .push(format!("ADM {}", crate::innodb::rows_text(&reply)));
                 }
             }
             name => {

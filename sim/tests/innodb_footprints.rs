@@ -1,11 +1,9 @@
 //! What single statements lock, compared with what the servers were seen to lock
 //! (`innodb/footprints.txt`): result and exact lock list.
 
-mod innodb;
-
 use std::collections::BTreeMap;
 
-use innodb::{Outcome, Server, Target, report, result_text};
+use crate::innodb::{Outcome, Server, Target, report, result_text};
 
 const FIXTURE_L: &[&str] = &[
     "create table l (id int primary key, u int null, s int, n int, unique u (u), key s (s))",

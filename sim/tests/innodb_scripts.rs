@@ -14,16 +14,15 @@
 //! | `found-rows` | sessions that are opened from here on count matched rows |
 //! | `locks` | all explicit locks in MySQL's notation |
 
-mod innodb;
-
 use std::error::Error;
 use std::fmt::Write as _;
 use std::path::Path;
 
+use crate::innodb::{Outcome, Server, Target, answer_text};
 use goldenscript::{Command, Context, Runner};
-use innodb::{Outcome, Server, Target, answer_text};
+use rowlock_engine::database::Configure;
+use rowlock_engine::database::Database;
 use rowlock_model::schedule::SessionId;
-use rowlock_sim::database::Database;
 
 struct Scripted(Server);
 

@@ -12,7 +12,7 @@ use std::process::{Command, ExitCode};
 use libtest_mimic::{Arguments, Failed, Trial};
 use rowlock_scenarios::Source;
 use rowlock_scenarios::spec::{self, Ending, Expected, Spec};
-use rowlock_sim::bench::SimBench;
+use rowlock_sim::spec_harness::SimBench;
 
 const TIERS: &str = include_str!("isolation_suite/tiers.txt");
 

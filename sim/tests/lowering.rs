@@ -10,15 +10,16 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, ErrorClass, Row, Value};
-use rowlock_sim::plan::catalog::{
+use rowlock_sql_postgres::parse::{self, StatementKind};
+use rowlock_sql_postgres::plan::catalog::{
     Catalog, EnumType, ForeignKey, Relation, RelationId, Sequence, Table, VirtualTable,
 };
-use rowlock_sim::plan::ddl::Ddl;
-use rowlock_sim::plan::expr::{Host, HostFunction, Scope, SystemColumn, eval};
-use rowlock_sim::plan::query::{Body, SubPlan};
-use rowlock_sim::plan::types::{EnumId, Type, output};
-use rowlock_sim::plan::{Plan, PlanKind, lower};
-use rowlock_sim::sql::{self, StatementKind};
+use rowlock_sql_postgres::plan::ddl::Ddl;
+use rowlock_sql_postgres::plan::expr::{Host, HostFunction, Scope, SystemColumn, eval};
+use rowlock_sql_postgres::plan::lower;
+use rowlock_sql_postgres::plan::query::{Body, SubPlan};
+use rowlock_sql_postgres::plan::types::{EnumId, Type, output};
+use rowlock_sql_postgres::plan::{Plan, PlanKind};
 
 /// A schema that grows by the plans it is given, and a host that knows nothing.
 #[derive(Default)]
@@ -138,7 +139,7 @@ impl Host for Schema {
 /// Parses a text and lowers its statements; the plan of the last one that is not a control statement.
 fn plan(text: &str, schema: &Schema) -> Result<Option<Plan>, DbError> {
     let mut last = None;
-    for statement in sql::parse(text, Dialect::Postgres)? {
+    for statement in parse::parse(text, Dialect::Postgres)? {
         if let StatementKind::Data(_) = statement.kind {
             last = Some(lower(&statement, schema, &[])?);
         }

@@ -3,13 +3,13 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use rowlock_explorer::toy::{self, Mutant, Toy};
+use rowlock_explorer::{Checkpoints, Control, Explorer, Random, Reductions, Strategy, Worker};
 use rowlock_model::verdict::{Bounds, Interleavings, Limits, Verdict, Violation};
 use rowlock_model::{DbError, ErrorClass, Guarantee, Host as _, Isolation, Session as _};
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::explore::{Checkpoints, Control, Explorer, Random, Reductions, Strategy, Worker};
-use rowlock_sim::toy::{self, Mutant, Toy};
+use rowlock_postgres::Postgres;
 
-fn queue(workers: usize, jobs: u8, crashes: u32) -> Explorer<Toy> {
+fn queue(workers: usize, jobs: u8, crashes: u32) -> Explorer {
     Explorer::new(Toy::new(jobs))
         .steps("worker", (), toy::worker)
         .count(workers)
@@ -49,7 +49,7 @@ const COUNTER: &str =
     "CREATE TABLE t (id INT PRIMARY KEY, v INT NOT NULL); INSERT INTO t VALUES (1, 0)";
 
 /// Three workers, and an update that is lost as soon as two of them meet.
-fn lost_update() -> Explorer<Postgres> {
+fn lost_update() -> Explorer {
     let work = |mut worker: Worker| async move {
         let mut session = worker.session();
         let found = session.exec("SELECT v FROM t WHERE id = 1", &[]).await?;
@@ -143,7 +143,7 @@ fn crashes_of_random_runs_come_late_as_well() {
 }
 
 /// Runs with a checkpoint at each look, and goes on from the one with this number.
-fn resumed(explorer: impl Fn() -> Explorer<Toy>, at: usize) {
+fn resumed(explorer: impl Fn() -> Explorer, at: usize) {
     let mut all: Vec<Vec<u8>> = Vec::new();
     let whole = explorer().long(
         None,
@@ -330,7 +330,7 @@ async fn read_in_the_end(mut worker: Worker, (): ()) -> Result<Control<()>, DbEr
 
 #[test]
 fn who_works_for_ever_may_starve_and_who_gets_on_each_time_does_not() {
-    let beside_toggle = |explorer: Explorer<Postgres>| {
+    let beside_toggle = |explorer: Explorer| {
         let explorer = explorer.steps("toggle", (), toggle);
         explorer.guarantee(Guarantee::NoStarvation).run()
     };
@@ -404,7 +404,7 @@ fn run_by_run_takes_one_run_for_each_order_of_what_depends_on_each_other() {
 
 #[test]
 fn run_by_run_comes_to_the_verdict_of_the_search_and_shows_the_same_schedule() {
-    let on = |explorer: Explorer<Postgres>| {
+    let on = |explorer: Explorer| {
         explorer
             .run_by_run(&mut |_| ControlFlow::Continue(()))
             .expect("explored")

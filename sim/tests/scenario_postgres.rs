@@ -2,11 +2,11 @@
 
 use std::ops::ControlFlow;
 
+use rowlock_explorer::Random;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_postgres::Postgres;
 use rowlock_scenarios::{Scenario, Source};
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::explore::Random;
 use rowlock_sim::scenario::explorer;
 
 const SETUP: &str = "
@@ -24,7 +24,11 @@ fn scenario(toml: &str) -> Scenario {
 
 fn explore(toml: &str) -> Exploration {
     let scenario = scenario(toml);
-    let explorer = explorer(&scenario.cases[0], Postgres::new(0), &|_, _, _| None);
+    let explorer = explorer(
+        &scenario.cases[0],
+        Box::new(Postgres::new(0)),
+        &|_, _, _| None,
+    );
     let explorer = explorer.expect("there is no actor");
     explorer.run().unwrap_or_else(|error| panic!("{error}"))
 }
@@ -144,7 +148,14 @@ name = 'no update is lost'
 sql = 'SELECT n FROM job WHERE n <> 3'
 ";
     let scenario = scenario(toml);
-    let new = || explorer(&scenario.cases[0], Postgres::new(0), &|_, _, _| None).unwrap();
+    let new = || {
+        explorer(
+            &scenario.cases[0],
+            Box::new(Postgres::new(0)),
+            &|_, _, _| None,
+        )
+        .unwrap()
+    };
     let searched = violation(new().run().unwrap());
     let random = Random {
         seed: 3,

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rowlock_explorer::toy::{Mutant, Toy};
+use rowlock_explorer::{ExploreError, ProcessSpec};
 use rowlock_model::Value;
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_scenarios::scenario::Process;
 use rowlock_scenarios::{Scenario, Source};
-use rowlock_sim::explore::{ExploreError, ProcessSpec};
 use rowlock_sim::scenario::explorer;
-use rowlock_sim::toy::{Mutant, Toy};
 
 fn no_actors(
     _: &Process,
@@ -22,7 +22,8 @@ fn no_actors(
 fn explore(toml: &str, toy: Toy) -> Result<Exploration, ExploreError> {
     let source = Source::new("test.toml", toml);
     let scenario = Scenario::parse(source).unwrap_or_else(|error| panic!("{error}"));
-    let explorer = explorer(&scenario.cases[0], toy, &no_actors).expect("there is no actor");
+    let explorer =
+        explorer(&scenario.cases[0], Box::new(toy), &no_actors).expect("there is no actor");
     explorer.run()
 }
 

@@ -30,11 +30,12 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use goldenscript::{Command, Context, Runner};
+use rowlock_engine::database::Configure;
+use rowlock_engine::database::{Answer, Engine, Internal, Progress, Request};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Outcome, Reply, TransactionStatus};
-use rowlock_sim::database::{Answer, Database, Internal, Progress, Request};
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::engine::sqlite::Sqlite;
+use rowlock_postgres::Postgres;
+use rowlock_sqlite::Sqlite;
 
 /// Runs every script of a folder.
 fn run_folder<D: Scripted>(folder: &str) {
@@ -91,7 +92,7 @@ fn sqlite() {
 }
 
 /// A database that scripts are run on.
-trait Scripted: Database {
+trait Scripted: Engine {
     /// Whether the real server tells who is waited for.
     const TELLS_BLOCKERS: bool = true;
 

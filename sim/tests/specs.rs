@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rowlock_scenarios::Source;
 use rowlock_scenarios::spec::{self, Ending, Expected, Spec};
-use rowlock_sim::bench::SimBench;
+use rowlock_sim::spec_harness::SimBench;
 
 fn run_folder(folder: &str) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))

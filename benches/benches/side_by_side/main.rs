@@ -17,9 +17,9 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use model::Size;
-use rowlock::sim::database::Database;
-use rowlock::sim::explore::Random;
-use rowlock::sim::toy::{self, Toy};
+use rowlock::internals::engine::database::Database;
+use rowlock::internals::explorer::Random;
+use rowlock::internals::explorer::toy::{self, Toy};
 use rowlock::{Bounds, Explorer, Reductions, Verdict};
 use rowlock_benches::queue_sql;
 use rustix::time::{ClockId, clock_gettime};
@@ -70,7 +70,7 @@ fn bounds(size: Size) -> Bounds {
     }
 }
 
-fn toy_workers(size: Size) -> Explorer<Toy> {
+fn toy_workers(size: Size) -> Explorer {
     Explorer::new(Toy::new(size.rows as u8))
         .steps("worker", (), toy::worker)
         .count(size.workers)

@@ -1,6 +1,6 @@
 //! The workload as a plain model in stateright: workers that claim rows, passing over locked ones.
 //!
-//! What a step means is what the statements of [`rowlock::sim::toy`] mean, so that the numbers of
+//! What a step means is what the statements of [`rowlock::internals::explorer::toy`] mean, so that the numbers of
 //! states can be compared one by one.
 
 use stateright::{Checker, Model, Property};

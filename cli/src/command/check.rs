@@ -2,37 +2,40 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rowlock_model::verdict::{Exploration, Verdict, Violation};
-use rowlock_reports::replay::{self as report, Replayed, Summary};
-use rowlock_reports::{Case as Named, CaseResult, Columns, Diagnostic, Tally, json, terminal};
-use rowlock_scenarios::replay::replay;
-use rowlock_scenarios::scenario::Expectation;
-use rowlock_scenarios::{Case, Scenario};
-use rowlock_sim::explore::Random;
+use rowlock::internals::explorer::Random;
+use rowlock::internals::model::verdict::{Exploration, Verdict, Violation};
+use rowlock::internals::reports::replay::{self as report, Replayed, Summary};
+use rowlock::internals::reports::{
+    Case as Named, CaseResult, Columns, Diagnostic, Tally, json, terminal,
+};
+use rowlock::internals::scenarios::replay::replay;
+use rowlock::internals::scenarios::scenario::Expectation;
+use rowlock::internals::scenarios::{Case, Scenario};
 
 use crate::args::Format;
 use crate::command::replay::trouble;
 use crate::config;
 use crate::exit::{Exit, Failure};
-use crate::explore::{Explored, Mode, explore};
+use crate::harnesses;
 use crate::input;
 use crate::interrupt;
 use crate::output::{Output, ProgressLine};
-use crate::schedule;
 use crate::scripts::{Item, named, pinned};
-use crate::stages;
+use rowlock::run::{Explored, Mode, explore};
+use rowlock::run::{schedule_file, schedule_file_name};
 
 /// Checks every case that is meant.
 pub(crate) fn run(mut config: config::Check, output: &Output) -> Result<Exit, Failure> {
     let scenarios = input::scenarios(&config.paths, &config.narrow.isolations)?;
     let databases = scenarios.iter().flat_map(|s| &s.cases).map(|c| c.database);
-    stages::only_simulated(&mut config.narrow, databases, output);
+    harnesses::only_simulated(&mut config.narrow, databases, output);
     let cases = with_seeds(meant(&scenarios, &config.narrow), &config);
     if cases.is_empty() {
         return Err(Failure::Usage(
@@ -130,6 +133,23 @@ fn mode(config: &config::Check, meant: &Meant<'_>) -> Mode {
     }
 }
 
+/// Explores one case, updating the progress line until it finishes or the user presses Ctrl-C.
+fn explore_case(config: &config::Check, meant: &Meant<'_>, line: &ProgressLine) -> Explored {
+    let start = Instant::now();
+    explore(
+        meant.scenario,
+        meant.case,
+        &mode(config, meant),
+        &mut |progress| {
+            line.update(progress, start.elapsed());
+            match interrupt::asked() {
+                true => ControlFlow::Break("interrupted".to_owned()),
+                false => ControlFlow::Continue(()),
+            }
+        },
+    )
+}
+
 /// A run under way.
 struct Check<'a> {
     config: &'a config::Check,
@@ -180,7 +200,7 @@ impl Check<'_> {
 
     /// Runs a pinned schedule on the simulator, where there is nothing to try twice.
     fn pinned(&mut self, item: &Item<'_>) -> Result<(), Failure> {
-        let Some(mut stage) = stages::simulated(item.case.database) else {
+        let Some(mut stage) = harnesses::simulated(item.case.database) else {
             return Ok(());
         };
         self.tally.pinned += 1;
@@ -221,12 +241,7 @@ impl Check<'_> {
     fn explore(&self, meant: &Meant<'_>) -> (Explored, Duration) {
         let start = Instant::now();
         let progress = ProgressLine::new(self.output, &meant.named.name());
-        let explored = explore(
-            meant.scenario,
-            meant.case,
-            &mode(self.config, meant),
-            &progress,
-        );
+        let explored = explore_case(self.config, meant, &progress);
         (explored, start.elapsed())
     }
 
@@ -258,7 +273,7 @@ impl Check<'_> {
                         let start = Instant::now();
                         let explored = (!meant.case.processes.is_empty()).then(|| {
                             let silent = ProgressLine::silent();
-                            explore(meant.scenario, meant.case, &mode(config, meant), &silent)
+                            explore_case(config, meant, &silent)
                         });
                         if sender.send((at, explored, start.elapsed())).is_err() {
                             break;
@@ -453,8 +468,8 @@ impl Check<'_> {
         violation: &Violation,
         directory: &Path,
     ) -> Result<PathBuf, Failure> {
-        let path = directory.join(schedule::file_name(&meant.named));
-        let text = schedule::of(meant.scenario, meant.case, violation).to_string();
+        let path = directory.join(schedule_file_name(&meant.named));
+        let text = schedule_file(meant.scenario, meant.case, violation).to_string();
         fs::create_dir_all(directory)
             .and_then(|()| fs::write(&path, text))
             .map_err(|error| Failure::Io(format!("{}: {error}", path.display())))?;

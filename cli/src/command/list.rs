@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use rowlock_reports::style::paint;
-use rowlock_scenarios::Scenario;
+use rowlock::internals::reports::style::paint;
+use rowlock::internals::scenarios::Scenario;
 
 use crate::exit::{Exit, Failure};
 use crate::input;

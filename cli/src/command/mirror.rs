@@ -1,17 +1,17 @@
 //! `rowlock mirror`: the simulator and a live server side by side.
 
-use rowlock_reports::replay::{self as report, Mirrored};
-use rowlock_reports::{Columns, json};
-use rowlock_scenarios::replay::mirror;
+use rowlock::internals::reports::replay::{self as report, Mirrored};
+use rowlock::internals::reports::{Columns, json};
+use rowlock::internals::scenarios::replay::mirror;
 
 use crate::args::Format;
 use crate::command::replay::{nothing_to_run, trouble};
 use crate::config::{self, Target};
 use crate::exit::{Exit, Failure};
+use crate::harnesses::{self, Stages};
 use crate::input;
 use crate::output::Output;
 use crate::scripts::items;
-use crate::stages::{self, Stages};
 
 /// Runs every schedule that is meant on both.
 pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {
@@ -32,7 +32,7 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
     let mut same: u64 = 0;
     for item in &items {
         let dialect = item.case.database;
-        let Some(mut simulated) = stages::simulated(dialect) else {
+        let Some(mut simulated) = harnesses::simulated(dialect) else {
             return Err(Failure::Usage(format!("{dialect} is not simulated")));
         };
         let live = live.of(dialect)?;

@@ -4,17 +4,17 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use rowlock_model::Dialect;
-use rowlock_real::server::MySqlServer;
-use rowlock_real::{RealStage, Target as Live};
-use rowlock_scenarios::mysqltest::{self, TestError};
-use rowlock_scenarios::stage::Stage;
+use rowlock::internals::model::Dialect;
+use rowlock::internals::real::server::MySqlServer;
+use rowlock::internals::real::{RealStage, Target as Live};
+use rowlock::internals::scenarios::harness::Stage;
+use rowlock::internals::scenarios::mysqltest::{self, TestError};
 
 use crate::args;
 use crate::config::Target;
 use crate::exit::{Exit, Failure};
+use crate::harnesses;
 use crate::output::Output;
-use crate::stages;
 
 /// Runs every script.
 pub(crate) fn run(args: args::Mysqltest, output: &Output) -> Result<Exit, Failure> {
@@ -82,7 +82,7 @@ fn stage(target: &Target, on: &str, script: &Path) -> Result<Box<dyn Stage>, Fai
             let database = on.strip_prefix("sim:").and_then(|name| name.parse().ok());
             let database = database.unwrap_or(Dialect::MySql);
             let options = mysqltest::options_of(script);
-            stages::simulated_with(database, &options)
+            harnesses::simulated_with(database, &options)
                 .map_err(|error| Failure::Usage(error.to_string()))
         }
         Target::Live(Live::MySql(flavour, version)) => {

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use rowlock_reports::replay::{self as report, Replayed, Summary};
-use rowlock_reports::{Columns, json};
-use rowlock_scenarios::replay::{Conclusion, ReplayError, Script, allowed, replay};
-use rowlock_scenarios::stage::Stage;
+use rowlock::internals::reports::replay::{self as report, Replayed, Summary};
+use rowlock::internals::reports::{Columns, json};
+use rowlock::internals::scenarios::harness::Stage;
+use rowlock::internals::scenarios::replay::{Conclusion, ReplayError, Script, allowed, replay};
 
 use crate::args::Format;
 use crate::config::{self, Narrow, Target};
 use crate::exit::{Exit, Failure};
+use crate::harnesses::{self, Stages};
 use crate::input::{self, Loaded};
 use crate::output::Output;
 use crate::scripts::{Item, Trouble, items};
-use crate::stages::{self, Stages};
 
 /// Runs every schedule that is meant.
 pub(crate) fn run(mut config: config::Replay, output: &Output) -> Result<Exit, Failure> {
@@ -21,7 +21,7 @@ pub(crate) fn run(mut config: config::Replay, output: &Output) -> Result<Exit, F
     if matches!(config.target, Target::Simulator) {
         let databases = items(&loaded, &config.narrow, &config.pinned);
         let databases = databases.iter().map(|item| item.case.database);
-        stages::only_simulated(&mut config.narrow, databases, output);
+        harnesses::only_simulated(&mut config.narrow, databases, output);
     }
     let items = items(&loaded, &config.narrow, &config.pinned);
     if items.is_empty() {
@@ -35,7 +35,7 @@ pub(crate) fn run(mut config: config::Replay, output: &Output) -> Result<Exit, F
         let stage = stages.of(item.case.database)?;
         let simulated = match config.target {
             Target::Simulator => None,
-            _ => stages::simulated(item.case.database),
+            _ => harnesses::simulated(item.case.database),
         };
         let (run, tries) = match until_settled(stage, simulated, item.script, config.tries) {
             Ok(run) => run,
@@ -108,7 +108,7 @@ fn until_settled(
     mut simulated: Option<Box<dyn Stage>>,
     script: Script<'_>,
     tries: u32,
-) -> Result<(rowlock_scenarios::replay::Replay, u32), ReplayError> {
+) -> Result<(rowlock::internals::scenarios::replay::Replay, u32), ReplayError> {
     let mut number = 1;
     loop {
         let mut run = replay(stage, script)?;

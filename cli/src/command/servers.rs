@@ -1,9 +1,9 @@
 //! `rowlock servers`: where schedules can be replayed here.
 
-use rowlock_model::Dialect;
-use rowlock_real::server::{self, Installed};
-use rowlock_real::{RealStage, Target};
-use rowlock_scenarios::stage::Stage;
+use rowlock::internals::model::Dialect;
+use rowlock::internals::real::server::{self, Installed};
+use rowlock::internals::real::{RealStage, Target};
+use rowlock::internals::scenarios::harness::Stage;
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;

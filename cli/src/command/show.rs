@@ -1,12 +1,12 @@
 //! `rowlock show`: scenarios and their schedules for a person.
 
-use rowlock_model::verdict::Violation;
-use rowlock_reports::style::paint;
-use rowlock_reports::{Lanes, pinned, terminal};
-use rowlock_scenarios::pinned::Pinned;
-use rowlock_scenarios::scenario::{Body, Process, StepAction, Test, When};
-use rowlock_scenarios::schedule::ScheduleFile;
-use rowlock_scenarios::{Case, Scenario};
+use rowlock::internals::model::verdict::Violation;
+use rowlock::internals::reports::style::paint;
+use rowlock::internals::reports::{Lanes, pinned, terminal};
+use rowlock::internals::scenarios::pinned::Pinned;
+use rowlock::internals::scenarios::scenario::{Body, Process, StepAction, Test, When};
+use rowlock::internals::scenarios::schedule::ScheduleFile;
+use rowlock::internals::scenarios::{Case, Scenario};
 
 use crate::args;
 use crate::config::Narrow;
@@ -110,8 +110,10 @@ fn steps(process: &Process) -> String {
     }
     for step in process.steps() {
         let what = match &step.action {
-            StepAction::Sql(bound) => rowlock_reports::shorten::one_line(&bound.text.text),
-            StepAction::Batch(text) => rowlock_reports::shorten::one_line(&text.text),
+            StepAction::Sql(bound) => {
+                rowlock::internals::reports::shorten::one_line(&bound.text.text)
+            }
+            StepAction::Batch(text) => rowlock::internals::reports::shorten::one_line(&text.text),
             StepAction::Sleep(by) => format!("sleeps {by:?}"),
             StepAction::App(what) => format!("({what})"),
             StepAction::Close => "closes the session".to_owned(),

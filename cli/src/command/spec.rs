@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use rowlock_reports::json;
-use rowlock_scenarios::Source;
-use rowlock_scenarios::spec::{
+use rowlock::internals::reports::json;
+use rowlock::internals::scenarios::Source;
+use rowlock::internals::scenarios::spec::{
     Bench, Difference, Ending, Expected, Run, Spec, SpecError, run as run_spec,
 };
-use rowlock_sim::bench::SimBench;
+use rowlock::internals::sim::spec_harness::SimBench;
 
 use crate::args::Format;
 use crate::config::{self, Target};
@@ -59,7 +59,7 @@ struct Benches {
 fn bench(target: &Target, config: &config::Spec) -> Result<Box<dyn Bench>, Failure> {
     match target {
         Target::Simulator => Ok(Box::new(SimBench::new(config.isolation))),
-        Target::Live(target) => rowlock_real::LiveBench::open(target, config.isolation)
+        Target::Live(target) => rowlock::internals::real::LiveBench::open(target, config.isolation)
             .map(|bench| Box::new(bench) as Box<dyn Bench>)
             .map_err(|error| Failure::Environment(error.message)),
     }

@@ -26,14 +26,14 @@ mod statements;
 use grammar::Grammar;
 use libtest_mimic::{Arguments, Failed, Trial};
 use pair::{Pair, Side};
-use rowlock::real::server::{Flavour, installed};
-use rowlock::real::{Journal, RealStage, Target};
-use rowlock_model::Dialect;
-use rowlock_sim::engine::innodb::InnoDb;
-use rowlock_sim::engine::innodb::flavour;
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::engine::sqlite::Sqlite;
-use rowlock_sim::stage::SimStage;
+use rowlock::internals::model::Dialect;
+use rowlock::internals::mysql::InnoDb;
+use rowlock::internals::mysql::flavor;
+use rowlock::internals::postgres::Postgres;
+use rowlock::internals::real::server::{Flavour, installed};
+use rowlock::internals::real::{Journal, RealStage, Target};
+use rowlock::internals::sim::harness::SimStage;
+use rowlock::internals::sqlite::Sqlite;
 
 fn number_of(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
@@ -77,7 +77,7 @@ struct Server {
     name: &'static str,
     flavour: Flavour,
     version: Option<&'static str>,
-    simulated: flavour::Flavour,
+    simulated: flavor::Flavour,
     grammar: &'static Grammar,
 }
 
@@ -86,21 +86,21 @@ const SERVERS: [Server; 3] = [
         name: "mysql",
         flavour: Flavour::MySql,
         version: None,
-        simulated: flavour::Flavour::MYSQL,
+        simulated: flavor::Flavour::MYSQL,
         grammar: &grammar::MYSQL,
     },
     Server {
         name: "mariadb",
         flavour: Flavour::MariaDb,
         version: Some("10.11"),
-        simulated: flavour::Flavour::MARIADB_10_11,
+        simulated: flavor::Flavour::MARIADB_10_11,
         grammar: &grammar::MARIADB,
     },
     Server {
         name: "mariadb_11_8",
         flavour: Flavour::MariaDb,
         version: Some("11.8"),
-        simulated: flavour::Flavour::MARIADB_11_8,
+        simulated: flavor::Flavour::MARIADB_11_8,
         grammar: &grammar::MARIADB,
     },
 ];

@@ -4,9 +4,9 @@
 use std::fmt::Write as _;
 
 use libtest_mimic::Failed;
-use rowlock_model::Dialect;
-use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_scenarios::stage::{Answer, Stage};
+use rowlock::internals::model::Dialect;
+use rowlock::internals::model::schedule::{SessionId, Statement};
+use rowlock::internals::scenarios::harness::{Answer, Stage};
 
 use crate::grammar::Numbers;
 use crate::pair::{Pair, line_of};

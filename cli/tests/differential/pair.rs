@@ -1,9 +1,9 @@
 //! The same statements on a real database and on the simulator.
 
 use libtest_mimic::Failed;
-use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::{DbError, ErrorClass, Reply};
-use rowlock_scenarios::stage::{Answer, Stage};
+use rowlock::internals::model::schedule::{SessionId, Statement};
+use rowlock::internals::model::{DbError, ErrorClass, Reply};
+use rowlock::internals::scenarios::harness::{Answer, Stage};
 
 /// A stage with a session.
 pub(crate) struct Side {

@@ -4,12 +4,11 @@
 use std::time::{Duration, Instant};
 
 use libtest_mimic::Failed;
-use rowlock::real::{Journal, RealStage, Target};
-use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::{DbError, Value};
-use rowlock_scenarios::stage::{Answer, Stage};
-use rowlock_sim::engine::sqlite::Sqlite;
-use rowlock_sim::stage::SimStage;
+use rowlock::internals::model::schedule::{SessionId, Statement};
+use rowlock::internals::model::{DbError, Value};
+use rowlock::internals::real::{Journal, RealStage, Target};
+use rowlock::internals::scenarios::harness::{Answer, Stage};
+use rowlock::internals::sim::harness::SimStage;
 
 use crate::grammar::Numbers;
 use crate::pair::line_of;
@@ -206,7 +205,7 @@ fn difference(real: &[String], simulated: &[String]) -> Option<usize> {
 
 struct Stages {
     real: RealStage,
-    simulated: SimStage<Sqlite>,
+    simulated: SimStage,
 }
 
 /// What the two said.

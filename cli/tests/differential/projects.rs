@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use libtest_mimic::Failed;
-use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::{DbError, ErrorClass, Reply};
-use rowlock_scenarios::stage::{Answer, Stage};
+use rowlock::internals::model::schedule::{SessionId, Statement};
+use rowlock::internals::model::{DbError, ErrorClass, Reply};
+use rowlock::internals::scenarios::harness::{Answer, Stage};
 
 /// A statement of a program.
 struct Step {
@@ -101,7 +101,8 @@ fn line(answer: Result<Reply, DbError>) -> Option<String> {
         Err(error) => Some(format!("error {}: {}", error.code, error.message)),
         Ok(reply) if reply.columns.is_empty() => Some(format!("{} affected", reply.affected)),
         Ok(reply) => {
-            let column = |c: &rowlock_model::Column| format!("{} {}", c.name, c.type_name);
+            let column =
+                |c: &rowlock::internals::model::Column| format!("{} {}", c.name, c.type_name);
             let columns: Vec<_> = reply.columns.iter().map(column).collect();
             Some(format!("{columns:?} {:?}", reply.rows))
         }

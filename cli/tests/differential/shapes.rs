@@ -10,7 +10,7 @@ mod rules;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use libtest_mimic::Failed;
-use rowlock_model::{Dialect, ErrorClass};
+use rowlock::internals::model::{Dialect, ErrorClass};
 
 use crate::grammar::Numbers;
 use crate::pair::{Difference, Pair, Side};

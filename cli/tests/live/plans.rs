@@ -2,10 +2,10 @@
 //! and `EXPLAIN` on the server against what the simulator chooses.
 
 use libtest_mimic::Failed;
-use rowlock::real::server::PostgresServer;
-use rowlock::real::{RealHost, RealSession};
-use rowlock::sim::database::{Answer, Database, Progress, Request};
-use rowlock::sim::engine::postgres::Postgres;
+use rowlock::internals::engine::database::{Answer, Database, Progress, Request};
+use rowlock::internals::postgres::Postgres;
+use rowlock::internals::real::server::PostgresServer;
+use rowlock::internals::real::{RealHost, RealSession};
 use rowlock::{Host, Session, Value};
 
 /// Numbers at random, the same ones for the same seed (xorshift).

@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use crate::{Batch, Column, DbError, Dialect, Elapsed, Host, Reply, Row, Session, Task, Value};
+use rowlock_model::{
+    Batch, Column, DbError, Dialect, Elapsed, Host, Reply, Row, Session, Task, Value,
+};
 
 /// A statement that was sent.
 #[derive(Clone, Debug)]

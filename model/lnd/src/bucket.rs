@@ -14,9 +14,9 @@
 
 use std::sync::Arc;
 
-use super::{Inside, ask};
-use crate::retry::{Stop, Work};
-use crate::{Session, Value};
+use crate::{Inside, ask};
+use rowlock_claims::retry::{Stop, Work};
+use rowlock_model::{Session, Value};
 
 /// How a bucket is made that was not found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -119,10 +119,10 @@ impl CreateBucket {
 }
 
 /// The bucket in a reply; a row with a value is none.
-fn bucket(reply: &crate::Reply, is_new: bool) -> Result<Bucket, Stop<BucketError>> {
+fn bucket(reply: &rowlock_model::Reply, is_new: bool) -> Result<Bucket, Stop<BucketError>> {
     match reply.first("value") {
         Some(Value::Null) | None => Ok(Bucket {
-            id: super::number(reply),
+            id: crate::number(reply),
             is_new,
         }),
         Some(_) => Err(Stop::Refused(BucketError::IncompatibleValue)),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::sync::Lock;
+use rowlock_claims::sync::Lock;
 
 /// When what a transaction adds is seen in the cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

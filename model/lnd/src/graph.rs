@@ -12,10 +12,10 @@
 
 use std::convert::Infallible;
 
-use super::{Inside, Store, ask};
-use crate::retry::{Stop, TransactionError, Work};
-use crate::sync::Mutex;
-use crate::{Host, Session, Value};
+use crate::{Inside, Store, ask};
+use rowlock_claims::retry::{Stop, TransactionError, Work};
+use rowlock_claims::sync::Mutex;
+use rowlock_model::{Host, Session, Value};
 
 /// The graph, as one process shares it among its tasks.
 #[derive(Debug)]

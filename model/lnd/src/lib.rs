@@ -4,7 +4,7 @@
 //! between opening and closing a channel), [`graph`] (an edge whose node is pruned meanwhile, with a
 //! mutex of the process), [`bucket`] (a race between two creators, with partial unique indexes) and
 //! [`tower`] (acknowledgements against the close of a channel, with an index that is cached in
-//! memory). All of it is code that a service runs, through [`retry::transaction`](crate::retry), and
+//! memory). All of it is code that a service runs, through [`retry::transaction`](rowlock_claims::retry), and
 //! that the explorer checks; what differs between the shapes is a value.
 //!
 //! What makes two transactions meet that read what the other one writes is [`Touch`].
@@ -13,12 +13,11 @@ pub mod bucket;
 pub mod cache;
 pub mod graph;
 pub mod link_node;
-pub mod promise;
 pub mod tower;
 
-use crate::claim::Pool;
-use crate::retry::{RetryPolicy, TransactionError, Watched, Work, transaction};
-use crate::{DbError, Dialect, ErrorClass, Host, Isolation, Reply, Session, Value};
+use rowlock_claims::claim::Pool;
+use rowlock_claims::retry::{RetryPolicy, TransactionError, Watched, Work, transaction};
+use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, Reply, Session, Value};
 
 /// What a transaction does to a row that others read, so that they meet it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

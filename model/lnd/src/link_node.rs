@@ -13,9 +13,9 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use super::{Inside, Touch, Touched, ask};
-use crate::retry::{Stop, Work};
-use crate::{Session, Value};
+use crate::{Inside, Touch, Touched, ask};
+use rowlock_claims::retry::{Stop, Work};
+use rowlock_model::{Session, Value};
 
 /// Adds a channel, and the link node of its peer if there is none.
 #[derive(Clone, Debug)]

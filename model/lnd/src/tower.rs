@@ -24,11 +24,11 @@
 
 use std::collections::BTreeSet;
 
-use super::cache::{CacheRule, Key, RangeCache};
-use super::{Inside, Store, Touch, Touched, ask, number};
-use crate::retry::{Stop, TransactionError, Work};
-use crate::sync::{Guard, Mutex};
-use crate::{DbError, Host, Session, Value};
+use crate::cache::{CacheRule, Key, RangeCache};
+use crate::{Inside, Store, Touch, Touched, ask, number};
+use rowlock_claims::retry::{Stop, TransactionError, Work};
+use rowlock_claims::sync::{Guard, Mutex};
+use rowlock_model::{DbError, Host, Session, Value};
 
 /// When the mutex of the index is taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

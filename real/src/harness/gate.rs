@@ -15,7 +15,7 @@ use std::fmt::Write as _;
 
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{Session, Value};
-use rowlock_scenarios::stage::{PausePlan, Paused, StageError};
+use rowlock_scenarios::harness::{PausePlan, Paused, StageError};
 
 use super::{failed, failure};
 use crate::postgres::{PostgresLink, PostgresTarget};

@@ -17,7 +17,9 @@ use std::time::{Duration, Instant};
 use futures_util::future::select_all;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{Batch, DbError, Dialect, ErrorClass, Isolation, Reply, Session, Value};
-use rowlock_scenarios::stage::{Answer, Blocked, Completion, PausePlan, Paused, Stage, StageError};
+use rowlock_scenarios::harness::{
+    Answer, Blocked, Completion, PausePlan, Paused, Stage, StageError,
+};
 use tokio::runtime::Runtime;
 
 use crate::server::{MySqlServer, PostgresServer};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{Host, Session, Value};
-use rowlock_scenarios::stage::{Paused, StageError};
+use rowlock_scenarios::harness::{Paused, StageError};
 
 use super::{failed, failure};
 use crate::host::RealHost;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{DbError, Dialect, ErrorClass, Isolation, Reply, Session, Value};
-use rowlock_scenarios::stage::{Blocked, PausePlan, Paused, StageError};
+use rowlock_scenarios::harness::{Blocked, PausePlan, Paused, StageError};
 
 use super::gate::{self, Gates};
 use super::pooled::Pooled;

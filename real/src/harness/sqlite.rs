@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Dialect, Isolation, Reply};
-use rowlock_scenarios::stage::{Blocked, StageError};
+use rowlock_scenarios::harness::{Blocked, StageError};
 
 use super::{failed, failure};
 use crate::directory::PrivateDirectory;

@@ -4,7 +4,7 @@
 //! several statements in before that. `SIGSTOP` makes the system take that long. A backend is stopped
 //! only while it sleeps in the wait for a lock: it holds nothing then that others need in order to run.
 
-use rowlock_scenarios::stage::StageError;
+use rowlock_scenarios::harness::StageError;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::failure;

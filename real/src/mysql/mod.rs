@@ -14,7 +14,7 @@ use std::sync::Arc;
 use rowlock_model::{
     Batch, DbError, Dialect, ErrorClass, Isolation, Reply, TransactionStatus, Value,
 };
-use rowlock_scenarios::sqltext;
+use rowlock_scenarios::sql_text;
 use sqlx::mysql::{MySqlArguments, MySqlConnectOptions, MySqlConnection, MySqlSslMode};
 use sqlx::{Arguments, AssertSqlSafe, ConnectOptions, Connection, Executor};
 
@@ -294,7 +294,7 @@ impl Link for MySqlLink {
 
     async fn exec(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
         // As on PostgreSQL: the server refuses to prepare more than one statement.
-        let is_single = sqltext::statements(sql, self.dialect).len() <= 1;
+        let is_single = sql_text::statements(sql, self.dialect).len() <= 1;
         let (packets, format) = if args.is_empty() && is_single {
             (self.request(sql, None).await?, Format::Text)
         } else {
@@ -313,7 +313,7 @@ impl Link for MySqlLink {
     }
 
     async fn batch(&mut self, sql: &str) -> Result<Batch, DbError> {
-        let tags: Vec<Arc<str>> = sqltext::statements(sql, self.dialect)
+        let tags: Vec<Arc<str>> = sql_text::statements(sql, self.dialect)
             .into_iter()
             .map(|range| tag_of(&sql[range], self.dialect))
             .collect();

@@ -162,9 +162,9 @@ fn numeric(decimal: Decimal, out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::decode::{Format, value};
-    use super::super::types::TypeNames;
     use super::*;
+    use crate::postgres::decode::{Format, value};
+    use crate::postgres::types::TypeNames;
 
     /// What is written in binary form reads back as the same value.
     #[test]

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::{Batch, DbError, Dialect, ErrorClass, Isolation, Reply, Value};
-use rowlock_scenarios::sqltext;
+use rowlock_scenarios::sql_text;
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgConnection, PgSslMode};
 use sqlx::{Arguments, AssertSqlSafe, ConnectOptions, Connection, Executor, Row};
 
@@ -445,7 +445,7 @@ impl Link for PostgresLink {
     async fn exec(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
         // What looks like several statements goes by the extended protocol, where the server refuses
         // them; the simple protocol would run them all.
-        let is_single = sqltext::statements(sql, Dialect::Postgres).len() <= 1;
+        let is_single = sql_text::statements(sql, Dialect::Postgres).len() <= 1;
         let (messages, format) = if args.is_empty() && is_single {
             (self.request(sql, None).await?, Format::Text)
         } else {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{DbError, ErrorClass, Isolation, Reply, Value};
 use rowlock_real::RealStage;
-use rowlock_scenarios::stage::{Answer, Completion, Stage, StageError};
+use rowlock_scenarios::harness::{Answer, Completion, Stage, StageError};
 
 use crate::{Test, TestResult, stage};
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rowlock_model::claim::{
+use rowlock_claims::claim::{
     Advisory, AdvisoryOptions, ClaimError, FifoGuard, Form, KeyTable, Lease, LeaseLength,
     LeaseOptions, Next, Pool, Round, RowLock, RowLockOptions, Settlement, Table, TokenRule,
     advisory_round, check_server, lease_round, row_lock_round,

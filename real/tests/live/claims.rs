@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use rowlock_model::claim::{
+use rowlock_claims::claim::{
     ClaimError, Handler, Job, Lease, LeaseLength, LeaseOptions, Mutation, Next, Pool, Round,
     RowLock, RowLockOptions, Settlement, Table, TokenRule, lease_round, row_lock_round,
 };

@@ -1,7 +1,7 @@
 //! The write guard on a real server, whose backends are ended.
 
+use rowlock_claims::guard::{Deadline, Guard, GuardError, GuardOptions, Key};
 use rowlock_model::Value;
-use rowlock_model::guard::{Deadline, Guard, GuardError, GuardOptions, Key};
 use rowlock_real::{RealHost, RealSession};
 
 use crate::{Test, TestResult, block_on, run, session, shared};

@@ -157,7 +157,7 @@ async fn run(session: &mut RealSession, sql: &str) -> Reply {
 
 /// A stage with an empty database of its own.
 fn stage(setup: &str) -> RealStage {
-    use rowlock_scenarios::stage::Stage;
+    use rowlock_scenarios::harness::Stage;
     let mut stage = RealStage::on_server(shared(), DeadlockTimeouts::default()).expect("a stage");
     stage.reset(&[setup.to_owned()]).expect("an empty database");
     stage

@@ -7,7 +7,7 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{ErrorClass, Isolation, Value};
 use rowlock_real::server::Flavour;
 use rowlock_real::{RealStage, Target};
-use rowlock_scenarios::stage::{Stage, StageError};
+use rowlock_scenarios::harness::{Stage, StageError};
 
 use crate::TestResult;
 use crate::blocking::{answer, run, send, step, waits};

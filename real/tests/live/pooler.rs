@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use rowlock_model::claim::{
+use rowlock_claims::claim::{
     Advisory, AdvisoryOptions, Lease, LeaseOptions, Pool, RowLock, RowLockOptions, Settlement,
     Table,
 };
-use rowlock_model::guard::{Deadline, Guard, GuardError, GuardOptions};
+use rowlock_claims::guard::{Deadline, Guard, GuardError, GuardOptions};
 use rowlock_model::{Dialect, Host, Value};
 use rowlock_real::server::PgBouncer;
 use rowlock_real::{DeadlockTimeouts, RealHost, RealStage};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::{Dialect, Host, Session};
 use rowlock_real::server::{self, PostgresServer};
 use rowlock_real::{PostgresTarget, RealHost, RealStage, Target};
-use rowlock_scenarios::stage::Stage;
+use rowlock_scenarios::harness::Stage;
 
 use crate::{Test, TestResult, block_on, run, session, shared};
 

@@ -16,7 +16,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use rowlock_model::claim::{Form, Mutation};
+use rowlock_claims::claim::{Form, Mutation};
 use rowlock_model::{Dialect, Host, Value};
 use rowlock_real::server::Flavour;
 use rowlock_real::{RealHost, RealSession};

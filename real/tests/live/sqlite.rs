@@ -3,7 +3,7 @@
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{DbError, ErrorClass, Reply, TransactionStatus, Value};
 use rowlock_real::{Journal, RealStage, Target};
-use rowlock_scenarios::stage::{Answer, Stage, StageError};
+use rowlock_scenarios::harness::{Answer, Stage, StageError};
 
 use crate::{Test, TestResult};
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rowlock_model::claim::{
+use rowlock_claims::claim::{
     Advisory, AdvisoryOptions, ClaimError, Form, Job, KeyTable, Lease, LeaseLength, LeaseOptions,
     Mutation, Next, Pool, RowLock, RowLockOptions, Settlement, Table,
 };

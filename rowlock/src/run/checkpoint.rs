@@ -2,15 +2,23 @@
 
 use std::fs;
 use std::io;
-use std::time::Instant;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
+use rowlock_explorer::{Checkpoints, ExploreError, Explorer, OnProgress};
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_scenarios::{Case, Scenario};
-use rowlock_sim::database::Database;
-use rowlock_sim::explore::{Checkpoints, ExploreError, Explorer, OnProgress};
 
-use crate::config::Checkpoint;
-use crate::explore::Mode;
+use crate::run::Mode;
+
+/// Where checkpoints are kept, and how often they are written.
+#[derive(Clone, Debug)]
+pub struct Checkpoint {
+    /// The checkpoint file. The search resumes from it if it exists.
+    pub file: PathBuf,
+    /// The interval between two checkpoints.
+    pub every: Duration,
+}
 
 /// What a checkpoint is of: another file, case or question has another name.
 pub(crate) fn name(scenario: &Scenario, case: &Case, mode: &Mode) -> String {
@@ -35,8 +43,8 @@ pub(crate) fn name(scenario: &Scenario, case: &Case, mode: &Mode) -> String {
 ///
 /// # Errors
 /// The file cannot be read or written, or is of something else.
-pub(crate) fn explore<D: Database>(
-    explorer: Explorer<D>,
+pub(crate) fn explore(
+    explorer: Explorer,
     checkpoint: &Checkpoint,
     whose: &str,
     progress: &mut OnProgress<'_>,

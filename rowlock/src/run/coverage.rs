@@ -5,14 +5,14 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use rowlock_engine::database::Answer;
+use rowlock_explorer::{Inspect, Monitor, Remark, Seen, What};
 use rowlock_model::{DbError, ErrorClass, Guarantee};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::actor::EVENT_NOTE;
 use rowlock_scenarios::scenario::{Body, Process, Property, Step, StepAction, Test, When};
 use rowlock_scenarios::script::Told;
-use rowlock_scenarios::sqltext::statements;
-use rowlock_sim::database::Answer;
-use rowlock_sim::explore::{Inspect, Monitor, Remark, Seen, What};
+use rowlock_scenarios::sql_text::statements;
 
 /// What was seen of each step and each event, over all interleavings.
 #[derive(Debug, Default)]

@@ -5,14 +5,14 @@ use rowlock_model::Dialect;
 use rowlock_model::verdict::Violation;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
-use rowlock_scenarios::sqltext::opaque_end;
+use rowlock_scenarios::sql_text::opaque_end;
 
-use crate::exercised;
+use crate::run::coverage;
 
 /// What is worth saying beside a violation, one sentence each.
 pub(crate) fn notes(case: &Case, violation: &Violation) -> Vec<String> {
     if violation.property == "stuck" {
-        return exercised::left_open(case);
+        return coverage::left_open(case);
     }
     let property = (case.properties.iter()).find(|property| *property.name == *violation.property);
     let Some(Test::Sql(query)) = property.map(|property| &property.test) else {

@@ -1,4 +1,37 @@
-//! Explores one case of a scenario on the simulator.
+//! Checks scenario files. `rowlock check` is a thin layer over this module.
+//!
+//! ```
+//! use std::ops::ControlFlow;
+//!
+//! use rowlock::Verdict;
+//! use rowlock::run::{Explored, Mode, Scenario, Source, explore};
+//!
+//! let text = r#"
+//! title = "Two sessions increment a counter"
+//! databases = ["postgres"]
+//! setup = "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)"
+//!
+//! [[process]]
+//! name = "worker"
+//! count = 2
+//! step = [{ name = "add", sql = "UPDATE counter SET n = n + 1" }]
+//!
+//! [[at_end]]
+//! name = "no increment is lost"
+//! sql = "SELECT n FROM counter WHERE n <> 2"
+//! "#;
+//! let scenario = Scenario::parse(Source::new("counter.toml", text)).unwrap();
+//! let mut keep_going = |_: &_| ControlFlow::Continue(());
+//! match explore(&scenario, &scenario.cases[0], &Mode::default(), &mut keep_going) {
+//!     Explored::Done(exploration, _notes) => assert_eq!(exploration.verdict, Verdict::Holds),
+//!     other => panic!("{other:?}"),
+//! }
+//! ```
+
+mod checkpoint;
+mod coverage;
+mod hints;
+mod schedule;
 
 use std::cell::RefCell;
 use std::ops::{ControlFlow, Range};
@@ -7,50 +40,52 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::schedule::ProcessId;
 use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
-use rowlock_model::{DbError, Dialect, Guarantee};
+use rowlock_model::{DbError, Guarantee};
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Process, Step, StepAction, Test};
-use rowlock_scenarios::{Case, Scenario};
-use rowlock_sim::database::{Answer, Database};
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::engine::sqlite::Sqlite;
-use rowlock_sim::explore::{
+
+use crate::database;
+
+pub use checkpoint::Checkpoint;
+use rowlock_engine::database::Answer;
+use rowlock_explorer::{
     ExploreError, Explorer, Inspect, Monitor, OnProgress, Random, Reductions, Remark, Seen,
     Strategy, What,
 };
-use rowlock_sim::pooler::Pooler;
+pub use rowlock_scenarios::schedule::ScheduleFile;
+pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
+pub use schedule::{schedule_file, schedule_file_name};
 
-use crate::checkpoint;
-use crate::config::Checkpoint;
-use crate::exercised::{self, Record, Witness};
-use crate::interrupt;
-use crate::output::ProgressLine;
-use crate::question;
+use crate::run::coverage::{Record, Witness};
 
 /// How to explore.
-#[derive(Clone, Debug)]
-pub(crate) struct Mode {
-    pub(crate) limits: Limits,
-    pub(crate) reductions: Reductions,
-    pub(crate) seed: u64,
+#[derive(Clone, Debug, Default)]
+pub struct Mode {
+    /// Resource limits. Reaching one makes the verdict `incomplete`.
+    pub limits: Limits,
+    /// The state-space reductions to apply.
+    pub reductions: Reductions,
+    /// The seed of the random mode.
+    pub seed: u64,
     /// So many random schedules instead of all.
-    pub(crate) random: Option<u64>,
-    pub(crate) strategy: Strategy,
+    pub random: Option<u64>,
+    /// The scheduler of the random mode.
+    pub strategy: Strategy,
     /// Whether the states that random schedules meet are counted.
-    pub(crate) coverage: bool,
+    pub coverage: bool,
     /// Asked of every case, beside what its file asks for.
-    pub(crate) guarantees: Vec<Guarantee>,
+    pub guarantees: Vec<Guarantee>,
     /// What few delays reach comes first.
-    pub(crate) anytime: bool,
+    pub anytime: bool,
     /// Whole runs instead of states.
-    pub(crate) run_by_run: bool,
+    pub run_by_run: bool,
     /// Where the search writes down how far it is.
-    pub(crate) checkpoint: Option<Checkpoint>,
+    pub checkpoint: Option<Checkpoint>,
 }
 
 /// What came of it.
 #[derive(Debug)]
-pub(crate) enum Explored {
+pub enum Explored {
     /// A verdict, and what to know beside it.
     Done(Exploration, Vec<String>),
     /// The simulator does not model something that the case uses.
@@ -59,34 +94,24 @@ pub(crate) enum Explored {
     Wrong(Diagnostic),
 }
 
-/// Explores `case`.
-pub(crate) fn explore(
+/// Model-checks one case of a scenario on the simulated server that the case names.
+///
+/// `on_progress` is called periodically. If it returns `Break(reason)`, the search stops and the
+/// verdict is `incomplete` with that reason. The time limit in `mode` is enforced as well.
+pub fn explore(
     scenario: &Scenario,
     case: &Case,
     mode: &Mode,
-    progress: &ProgressLine,
+    on_progress: &mut OnProgress<'_>,
 ) -> Explored {
-    match case.database {
-        Dialect::Postgres if case.pooler > 0 => {
-            let db = Pooler::new(Postgres::default(), case.pooler);
-            explore_on(db, scenario, case, mode, progress)
-        }
-        Dialect::Postgres => explore_on(Postgres::default(), scenario, case, mode, progress),
-        Dialect::Sqlite => explore_on(Sqlite::default(), scenario, case, mode, progress),
-        Dialect::MySql | Dialect::MariaDb => {
-            let db = crate::stages::innodb(case.database);
-            explore_on(db, scenario, case, mode, progress)
-        }
-    }
-}
-
-fn explore_on<D: Database>(
-    db: D,
-    scenario: &Scenario,
-    case: &Case,
-    mode: &Mode,
-    progress: &ProgressLine,
-) -> Explored {
+    let pool_size = (case.pooler > 0).then_some(case.pooler);
+    let Some(db) = database::simulator(case.database, pool_size) else {
+        let message = format!(
+            "{} is not enabled in the Cargo features of `rowlock`",
+            case.database
+        );
+        return Explored::Unsupported(Diagnostic::file(&*scenario.source.path, message));
+    };
     let explorer = match rowlock_sim::scenario::explorer(case, db, &|_, _, _| None) {
         Ok(explorer) => explorer,
         Err(error) => {
@@ -104,11 +129,11 @@ fn explore_on<D: Database>(
         found: Rc::clone(&wrong),
     });
     let explorer = explorer.monitor(Witness(Rc::clone(&record)));
+    let on_progress = &mut watch(mode, on_progress);
     let result = match &mode.checkpoint {
-        None => run(explorer, mode, progress),
+        None => run(explorer, mode, on_progress),
         Some(checkpoint) => {
             let whose = checkpoint::name(scenario, case, mode);
-            let on_progress = &mut watch(mode, progress);
             match checkpoint::explore(explorer, checkpoint, &whose, on_progress) {
                 Ok(result) => result,
                 Err(message) => {
@@ -135,12 +160,12 @@ fn explore_on<D: Database>(
                 if let Verdict::Vacuous(reason) = &exploration.verdict
                     && notes.is_empty()
                 {
-                    notes.extend(exercised::why_vacuous(case, reason));
+                    notes.extend(coverage::why_vacuous(case, reason));
                 }
                 Explored::Done(exploration, notes)
             }
             Verdict::Violated(violation) => {
-                let notes = question::notes(case, violation);
+                let notes = hints::notes(case, violation);
                 Explored::Done(exploration, notes)
             }
             Verdict::Incomplete(_) => Explored::Done(exploration, Vec::new()),
@@ -149,12 +174,11 @@ fn explore_on<D: Database>(
     }
 }
 
-fn run<D: Database>(
-    explorer: Explorer<D>,
+fn run(
+    explorer: Explorer,
     mode: &Mode,
-    progress: &ProgressLine,
+    on_progress: &mut OnProgress<'_>,
 ) -> Result<Exploration, ExploreError> {
-    let on_progress: &mut OnProgress<'_> = &mut watch(mode, progress);
     match mode.random {
         None if mode.anytime => explorer.anytime(on_progress),
         None if mode.run_by_run => explorer.run_by_run(on_progress),
@@ -178,18 +202,15 @@ fn run<D: Database>(
     }
 }
 
-/// Shows how far a search is, and ends it when its time is over.
+/// Wraps a progress callback so that it also stops the search at the time limit.
 fn watch<'a>(
     mode: &'a Mode,
-    progress: &'a ProgressLine,
-) -> impl FnMut(&rowlock_sim::explore::Progress) -> ControlFlow<String> + 'a {
+    on_progress: &'a mut OnProgress<'_>,
+) -> impl FnMut(&rowlock_explorer::Progress) -> ControlFlow<String> + 'a {
     let start = Instant::now();
     let time_limit = Duration::from_millis(mode.limits.time_ms);
     move |seen| {
-        progress.update(seen, start.elapsed());
-        if interrupt::asked() {
-            return ControlFlow::Break("interrupted".to_owned());
-        }
+        on_progress(seen)?;
         if !time_limit.is_zero() && start.elapsed() > time_limit {
             return ControlFlow::Break(format!("time limit of {time_limit:?}"));
         }

@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
+use rowlock_engine::server_ids::numbers_of;
 use rowlock_model::verdict::Violation;
 use rowlock_reports::Case as Named;
 use rowlock_scenarios::scenario::{Test, When};
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
 use rowlock_scenarios::{Case, Scenario};
-use rowlock_sim::numbers_of;
 
 /// A violation of a case with everything that a replay needs.
-pub(crate) fn of(scenario: &Scenario, case: &Case, violation: &Violation) -> ScheduleFile {
+pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) -> ScheduleFile {
     let processes = case.processes.iter().map(|process| ScheduleProcess {
         label: process.label.clone(),
         sessions: process.sessions,
@@ -48,7 +48,7 @@ fn check(case: &Case, property: &str) -> Option<std::sync::Arc<str>> {
 }
 
 /// `job-fixed-postgres-read-committed.schedule`.
-pub(crate) fn file_name(case: &Named) -> String {
+pub fn schedule_file_name(case: &Named) -> String {
     let stem = Path::new(&case.file).file_stem().unwrap_or_default();
     let mut parts = vec![stem.to_string_lossy().into_owned()];
     parts.extend(case.variant.clone());

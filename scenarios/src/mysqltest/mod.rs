@@ -11,7 +11,7 @@ mod run;
 
 use std::path::{Path, PathBuf};
 
-use crate::stage::{Stage, StageError};
+use crate::harness::{Stage, StageError};
 
 /// Why a script was not run to its end.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -10,7 +10,7 @@ use rowlock_model::{DbError, Dialect, ErrorClass, Reply};
 use super::TestError;
 use super::parse::{Block, Command, Node, parse};
 use super::print::{Manner, text};
-use crate::stage::{Answer, Stage};
+use crate::harness::{Answer, Stage};
 
 /// How long a statement may take.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -6,7 +6,7 @@
 
 use super::mirror::{Difference, difference};
 use super::{Replay, ReplayError, Script, run};
-use crate::stage::{Decision, Stage};
+use crate::harness::{Decision, Stage};
 
 /// How many runs of the simulator one run of a server is compared with at most.
 const MOST_BRANCHES: u32 = 2_000;

@@ -2,7 +2,7 @@
 
 use rowlock_model::{DbError, ErrorClass, Outcome, Reply, Value};
 
-use super::numbers::Numbers;
+use super::server_ids::Numbers;
 
 /// Whether `got` is the outcome `expected`.
 ///

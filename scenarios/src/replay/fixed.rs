@@ -9,15 +9,15 @@ use rowlock_model::schedule::{
 };
 use rowlock_model::{DbError, Outcome};
 
-use super::cast::{Arrival, Came, Cast, Part, Sent};
 use super::compare::{describe, same};
-use super::numbers::Numbers;
+use super::server_ids::Numbers;
+use super::session_table::{Arrival, Came, Cast, Part, Sent};
 use super::{FinalQuery, Replay, ReplayError, Step, StepVerdict};
+use crate::harness::{self, PausePlan, PausingStatement, Stage};
 use crate::pinned::{Expected, Pinned, PinnedAction, SessionRef, session_label, sessions};
 use crate::scenario::{Case, default_isolation};
 use crate::schedule::ScheduleFile;
 use crate::script::{Act, Answer, Script, ScriptState};
-use crate::stage::{self, PausePlan, PausingStatement, Stage};
 
 /// What an event does to the cast.
 enum Move {
@@ -383,8 +383,8 @@ impl PinnedRun<'_, '_> {
         let process = self.cast.members[arrival.member].process;
         let now = || now_micros(self.elapsed_micros);
         let answer = match &arrival.came {
-            Came::Answer(stage::Answer::Exec(result)) => Answer::Exec(result.clone()),
-            Came::Answer(stage::Answer::Batch(result)) => Answer::Batch(result.clone()),
+            Came::Answer(harness::Answer::Exec(result)) => Answer::Exec(result.clone()),
+            Came::Answer(harness::Answer::Batch(result)) => Answer::Batch(result.clone()),
             Came::Pause(_) => return Ok(()),
         };
         let state = &mut self.states[process];

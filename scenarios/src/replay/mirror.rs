@@ -5,9 +5,9 @@ use rowlock_model::schedule::Event;
 
 use super::branch::allowed;
 use super::compare::{describe, same};
-use super::numbers::Numbers;
+use super::server_ids::Numbers;
 use super::{Replay, ReplayError, Script, run};
-use crate::stage::Stage;
+use crate::harness::Stage;
 
 /// How two stages agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,11 +5,11 @@
 //! and find the first difference between them.
 
 mod branch;
-mod cast;
 mod compare;
 mod fixed;
 mod mirror;
-mod numbers;
+mod server_ids;
+mod session_table;
 mod uuid;
 
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use std::sync::Arc;
 use rowlock_model::schedule::Event;
 
 use crate::expr::EvalError;
+use crate::harness::{Stage, StageError};
 use crate::pinned::Pinned;
 use crate::scenario::Case;
 use crate::schedule::ScheduleFile;
-use crate::stage::{Numbered, Stage, StageError};
+use rowlock_model::server_id::Numbered;
 
 pub use branch::{Allowed, allowed};
 pub use mirror::{Agreement, Difference, Mirror, mirror};
-pub use numbers::numbers_in;
-pub use uuid::UUID_NODE;
+use rowlock_model::server_id::numbers_in;
 
 /// A run could not be carried out; says nothing about the scenario's outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

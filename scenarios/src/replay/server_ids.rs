@@ -2,11 +2,10 @@
 //! They are compared by what they stand for. The first time that one shows, it is paired with what
 //! the other side shows in its place; from then on each stands for the other, and for nothing else.
 
-use rowlock_model::schedule::Event;
-use rowlock_model::{Outcome, Value};
+use rowlock_model::Value;
 
 use super::uuid::Uuids;
-use crate::stage::Numbered;
+use rowlock_model::server_id::Numbered;
 
 /// Pairs of numbers that stand for the same thing.
 #[derive(Clone, Debug, Default)]
@@ -81,41 +80,6 @@ impl Numbers {
                 .translate(value)?
                 .unwrap_or_else(|| value.clone()),
         })
-    }
-}
-
-/// The numbers among the arguments and replies of a schedule that `numbered` knows, ascending.
-pub fn numbers_in<'a>(
-    events: impl IntoIterator<Item = &'a Event>,
-    numbered: impl Fn(i64) -> Option<Numbered>,
-) -> Vec<(Numbered, i64)> {
-    let mut found = Vec::new();
-    for event in events {
-        if let Some(statement) = &event.statement {
-            statement
-                .args
-                .iter()
-                .for_each(|v| collect(v, &numbered, &mut found));
-        }
-        if let Some(Outcome::Done(reply)) = &event.outcome {
-            let values = reply.rows.iter().flat_map(|row| row.iter());
-            values.for_each(|value| collect(value, &numbered, &mut found));
-        }
-    }
-    found.sort_unstable();
-    found.dedup();
-    found
-}
-
-fn collect(
-    value: &Value,
-    numbered: &impl Fn(i64) -> Option<Numbered>,
-    found: &mut Vec<(Numbered, i64)>,
-) {
-    match value {
-        Value::Int(number) => found.extend(numbered(*number).map(|kind| (kind, *number))),
-        Value::Array(items) => items.iter().for_each(|item| collect(item, numbered, found)),
-        _ => {}
     }
 }
 

@@ -7,7 +7,7 @@ use rowlock_model::schedule::{Loss, SessionId, Statement};
 use rowlock_model::{Batch, DbError, Isolation, Outcome, Reply};
 
 use super::{ReplayError, Waiting};
-use crate::stage::{Answer, Completion, PausePlan, Paused, Stage};
+use crate::harness::{Answer, Completion, PausePlan, Paused, Stage};
 
 /// A session as a schedule names it.
 pub(super) struct Member {

@@ -3,9 +3,7 @@
 //! marks its own with a node that data hardly has by chance.
 
 use rowlock_model::Value;
-
-/// The last six bytes of each identifier that the simulator makes, as text: `rowloc` in ASCII.
-pub const UUID_NODE: &str = "726f776c6f63";
+use rowlock_model::server_id::UUID_NODE;
 
 /// Characters of an identifier, and where its dashes are.
 const LENGTH: usize = 36;

@@ -465,9 +465,9 @@ fn expectation(
             let mut names: Vec<&str> = properties.iter().map(|p| &*p.name).collect();
             names.extend(BUILT_IN);
             names.extend(Guarantee::ALL.map(Guarantee::name));
-            names.extend(rowlock_model::claim::promise::ALL);
-            names.extend(rowlock_model::guard::promise::ALL);
-            names.extend(rowlock_model::paths::promise::ALL);
+            names.extend(rowlock_model::invariants::claim::ALL);
+            names.extend(rowlock_model::invariants::guard::ALL);
+            names.extend(rowlock_model::invariants::write_path::ALL);
             if check_name && !names.contains(&name) {
                 return Err(match nearest(name, &names) {
                     Some(near) => {

@@ -488,7 +488,7 @@ pub(super) fn check_name(name: &str, span: &Range<usize>, what: &str, reader: &m
 
 /// `sql` is one statement; several belong in a `batch`.
 pub(super) fn check_statement(sql: &Text, database: Dialect, reader: &mut Reader) {
-    let statements = crate::sqltext::statements(&sql.text, database);
+    let statements = crate::sql_text::statements(&sql.text, database);
     match &statements[..] {
         [] => reader.problem(sql.span.clone(), "there is no statement here"),
         [_] => {}

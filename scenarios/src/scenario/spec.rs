@@ -18,7 +18,7 @@ use crate::binding::Bound;
 use crate::expr::{self, Attribute, Expr, Kind, Layout, Name};
 use crate::source::{FileError, Problem, Source, Text};
 use crate::spec::{Spec, SpecSession, StepId};
-use crate::sqltext::statements;
+use crate::sql_text::statements;
 
 /// What no interleaving may come to: a name, and the event that must not happen. Each error is one
 /// of them, but for those of statements in a transaction that has failed before.

@@ -14,7 +14,7 @@ use rowlock_model::verdict::Bounds;
 use rowlock_model::{Dialect, Isolation};
 
 use crate::source::{FileError, Source};
-use crate::stage::Numbered;
+use rowlock_model::server_id::Numbered;
 
 /// The first line of a schedule file.
 pub const HEADER: &str = "rowlock schedule 1";

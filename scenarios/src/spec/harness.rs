@@ -2,7 +2,7 @@
 
 use rowlock_model::Notice;
 
-use crate::stage::StageError;
+use crate::harness::StageError;
 
 /// A connection: 0 is for set-up and tear-down, the sessions of the file follow in their order.
 pub type Seat = usize;

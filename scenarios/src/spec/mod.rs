@@ -5,14 +5,14 @@
 //! runs here as it is, on the simulator and on a live server, and its expected output is compared as
 //! it is. What a server must offer for that is a [`Bench`].
 
-mod bench;
 mod compare;
+mod harness;
 mod parse;
 mod table;
 mod tester;
 
-pub use bench::{Bench, Notification, Refusal, Rest, Results, Seat, Table};
 pub use compare::{Difference, Expected, permutations_of};
+pub use harness::{Bench, Notification, Refusal, Rest, Results, Seat, Table};
 pub use tester::{Ending, Run, SpecError, run};
 
 use std::ops::Range;

@@ -1,6 +1,6 @@
 //! Rows of a result as the tester prints them: libpq's aligned format without outer borders.
 
-use super::bench::Table;
+use super::harness::Table;
 
 /// Whether a value makes its column count as text: it would not pass for a number.
 fn is_text(value: &str) -> bool {

@@ -4,9 +4,9 @@
 //! wait. A session that is busy when its next step comes is waited for, and only then, and at the
 //! end, does time pass.
 
-use super::bench::{Bench, Refusal, Rest, Results};
+use super::harness::{Bench, Refusal, Rest, Results};
 use super::{Entry, Marker, Permutation, Spec, StepId, table};
-use crate::stage::StageError;
+use crate::harness::StageError;
 
 /// How a permutation ended.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,6 +4,7 @@
 //! to an earlier [`Mark`], and knows its own canonical fingerprint and the footprint of its last
 //! step. Everything above it (processes, clients, faults, budgets) belongs to the explorer.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use rowlock_model::schedule::{Granularity, SessionId};
@@ -173,12 +174,7 @@ pub enum Memory {
 }
 
 /// One simulated database server. Sessions are numbered from 0 in the order of [`connect`](Self::connect).
-pub trait Database: Clone {
-    /// Whether a search looks up what this server did before in an equal state, instead of asking it again.
-    /// What a step answers, touches and leaves must follow from the [`fingerprint`](Self::fingerprint),
-    /// the names in its footprint included, and statements must cost more than to look them up.
-    const IS_REMEMBERED: bool = false;
-
+pub trait Database {
     /// Which product this behaves like.
     fn dialect(&self) -> Dialect;
 
@@ -187,57 +183,11 @@ pub trait Database: Clone {
 
     /// The client of a session says its name while it connects (PostgreSQL: `application_name`).
     /// Servers that know no such thing ignore it.
-    fn name_client(&mut self, _session: SessionId, _name: &str) {}
+    fn name_client(&mut self, session: SessionId, name: &str);
 
     /// A client connects: [`connect`](Self::connect) and [`name_client`](Self::name_client). Behind a
     /// pooler this is a session of the pooler.
-    fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
-        let session = self.connect(isolation);
-        self.name_client(session, name);
-        session
-    }
-
-    /// Clients that connect from now on do so through a pooler with so many server connections;
-    /// 0: directly. Before the first client connects.
-    ///
-    /// # Errors
-    /// There is no pooler in front of this server.
-    fn pool(&mut self, size: u8) -> Result<(), DbError> {
-        match size {
-            0 => Ok(()),
-            _ => Err(DbError::unsupported(
-                format!("a pooler in front of {}", self.dialect()),
-                None,
-            )),
-        }
-    }
-
-    /// Server connections of the pooler in front of this server; 0: there is none.
-    fn pool_size(&self) -> u8 {
-        0
-    }
-
-    /// Clients that connect from now on count the rows that an `UPDATE` matches, or those that it
-    /// changes: `CLIENT_FOUND_ROWS` of MySQL and MariaDB. Other servers always count matched rows, and
-    /// ignore it.
-    fn count_found_rows(&mut self, _found_rows: bool) {}
-
-    /// What [`count_found_rows`](Self::count_found_rows) said last.
-    fn counts_found_rows(&self) -> bool {
-        false
-    }
-
-    /// Whether the footprints of this engine were shown to be whole: random programs come to the same
-    /// ends with and without leaving out what commutes. Unless they were, the explorer does not rely
-    /// on them and tries every order.
-    fn footprints_are_shown(&self) -> bool {
-        false
-    }
-
-    /// Somebody may look at the server's own views (locks, sessions) at any time: from now on the
-    /// server keeps what they show. Not undone. A database that keeps it anyway, or prepares texts
-    /// that look at views, needs no telling.
-    fn keep_views(&mut self) {}
+    fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId;
 
     /// Prepares a text: parsed once, planned when first run and again when the catalogue changes.
     /// Unsupported or wrong texts are accepted here and answered with their error when run, as a
@@ -247,55 +197,12 @@ pub trait Database: Clone {
     /// The text that was prepared as `statement`.
     fn text(&self, statement: StatementId) -> Arc<str>;
 
-    /// Whether a transaction block is open in a session: what it did so far is neither committed nor
-    /// rolled back.
-    fn has_transaction(&self, _session: SessionId) -> bool {
-        false
-    }
-
-    /// What a session that has nothing to do any more keeps from others, for a person: an open
-    /// transaction, locks of the session.
-    fn leftovers(&self, _session: SessionId) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// The same of the server connections of a pooler that work for nobody.
-    fn left_in_pool(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// The committed tables of users, each as a query may name it, in a fixed order; temporary ones
-    /// left out.
-    fn tables(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// Where the server tells what statements read and write; `None` if it cannot tell.
-    fn tracer(&mut self) -> Option<&mut Tracer> {
-        None
-    }
-
     /// Gives a request to an idle session and runs it until it is answered or waits. A session that
     /// is gone answers with the error that ended it.
     ///
     /// # Panics
     /// If the session is busy; the explorer must not do that.
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress;
-
-    /// As [`submit`](Self::submit). A server that gives few different answers may number them: whoever
-    /// has seen a number before need not look at the answer again.
-    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
-        Submitted::Other(self.submit(session, request))
-    }
-
-    /// The next request of an idle session is given what one was given in another run, whose trace has told it.
-    /// No other session has a transaction open.
-    fn repeat(&mut self, _session: SessionId, _chance: Chance) {}
-
-    /// The answer that was given by number.
-    fn known_answer(&self, number: u32) -> Answer {
-        unreachable!("this server numbers no answers, but {number} is asked for")
-    }
 
     /// Carries out one internal event that [`pending`](Self::pending) listed.
     fn internal(&mut self, event: Internal) -> Progress;
@@ -316,31 +223,12 @@ pub trait Database: Clone {
     /// Who waits for whom, ascending by session.
     fn waits(&self) -> Vec<Wait>;
 
-    /// From now on statements pause, or do not pause, between two row locks. Not undone.
-    ///
-    /// # Errors
-    /// The engine has no such points.
-    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
-        match granularity {
-            Granularity::Statement => Ok(()),
-            Granularity::Row => Err(DbError::unsupported(
-                format!("row granularity on {}", self.dialect()),
-                None,
-            )),
-        }
-    }
-
     /// Where sessions pause, ascending by session.
-    fn pauses(&self) -> Vec<Pause> {
-        Vec::new()
-    }
+    fn pauses(&self) -> Vec<Pause>;
 
     /// What the server told besides the last answer of a session, as a line (`mysql_info`); empty if
     /// nothing, `None` where that is not known.
-    fn info(&self, session: SessionId) -> Option<String> {
-        let _ = session;
-        None
-    }
+    fn info(&self, session: SessionId) -> Option<String>;
 
     /// The server's clock: microseconds since 1970-01-01 00:00:00 UTC.
     fn now_micros(&self) -> i64;
@@ -352,6 +240,67 @@ pub trait Database: Clone {
     /// of time-typed columns (a lease's expiry). Unsorted, may repeat.
     fn deadlines(&self, out: &mut Vec<i64>);
 
+    /// Whether a timer of the server may end this session's statement, transaction or session at
+    /// some time. A server that cannot tell says yes.
+    fn has_timeouts(&self, session: SessionId) -> bool;
+}
+
+/// Server and connection options that a scenario sets before the search starts.
+pub trait Configure {
+    /// Clients that connect from now on do so through a pooler with so many server connections;
+    /// 0: directly. Before the first client connects.
+    ///
+    /// # Errors
+    /// There is no pooler in front of this server.
+    fn pool(&mut self, size: u8) -> Result<(), DbError>;
+
+    /// Server connections of the pooler in front of this server; 0: there is none.
+    fn pool_size(&self) -> u8;
+
+    /// Clients that connect from now on count the rows that an `UPDATE` matches, or those that it
+    /// changes: `CLIENT_FOUND_ROWS` of MySQL and MariaDB. Other servers always count matched rows, and
+    /// ignore it.
+    fn count_found_rows(&mut self, found_rows: bool);
+
+    /// What [`count_found_rows`](Self::count_found_rows) said last.
+    fn counts_found_rows(&self) -> bool;
+
+    /// Somebody may look at the server's own views (locks, sessions) at any time: from now on the
+    /// server keeps what they show. Not undone. A database that keeps it anyway, or prepares texts
+    /// that look at views, needs no telling.
+    fn keep_views(&mut self);
+
+    /// From now on statements pause, or do not pause, between two row locks. Not undone.
+    ///
+    /// # Errors
+    /// The engine has no such points.
+    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError>;
+}
+
+/// Read access for properties: committed data, held resources, and traces of reads and writes.
+pub trait Audit {
+    /// Whether a transaction block is open in a session: what it did so far is neither committed nor
+    /// rolled back.
+    fn has_transaction(&self, session: SessionId) -> bool;
+
+    /// What a session that has nothing to do any more keeps from others, for a person: an open
+    /// transaction, locks of the session.
+    fn leftovers(&self, session: SessionId) -> Vec<String>;
+
+    /// The same of the server connections of a pooler that work for nobody.
+    fn left_in_pool(&self) -> Vec<String>;
+
+    /// The committed tables of users, each as a query may name it, in a fixed order; temporary ones
+    /// left out.
+    fn tables(&self) -> Vec<String>;
+
+    /// Where the server tells what statements read and write; `None` if it cannot tell.
+    fn tracer(&mut self) -> Option<&mut Tracer>;
+
+    /// The next request of an idle session is given what one was given in another run, whose trace has told it.
+    /// No other session has a transaction open.
+    fn repeat(&mut self, session: SessionId, chance: Chance);
+
     /// Runs a query on the committed state as of now, outside every session. For properties.
     ///
     /// A lock on a table does not keep it out: it is asked as if whoever is in the way were gone, which changes
@@ -359,91 +308,22 @@ pub trait Database: Clone {
     ///
     /// # Errors
     /// What the server would answer; `unsupported` if it waits and looks at more than what is committed.
-    fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        let mark = self.mark();
-        let mut ended = Vec::new();
-        let progress = loop {
-            // A session of its own that leaves no trace.
-            let before = self.mark();
-            let session = self.connect(None);
-            let request = Request::Exec(query, args.into());
-            let (progress, sees_more) = uncommitted::watch(|| self.submit(session, &request));
-            if sees_more && !ended.is_empty() {
-                break Progress::Waits;
-            }
-            if sees_more || progress != Progress::Waits {
-                break progress;
-            }
-            let own = self
-                .waits()
-                .into_iter()
-                .filter(|wait| wait.session == session);
-            let Some(blocker) = own
-                .flat_map(|wait| wait.blockers)
-                .find(|b| !ended.contains(b))
-            else {
-                break progress;
-            };
-            self.undo_to(before);
-            self.terminate(blocker);
-            ended.push(blocker);
-        };
-        self.undo_to(mark);
-        match progress {
-            Progress::Done(Answer::Exec(result)) => Ok(result?.rows.to_vec()),
-            Progress::Done(Answer::Batch(_)) => unreachable!("a statement was sent"),
-            Progress::Waits | Progress::Pauses => Err(DbError::unsupported(
-                "a property's query that waits for a lock",
-                None,
-            )),
-        }
-    }
+    fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError>;
 
     /// As [`query`](Self::query), for whoever asks only whether there is a row: the order of the rows
     /// does not count as seen.
     ///
     /// # Errors
     /// What the server would answer.
-    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        self.query(query, args)
-    }
-
-    /// What the order of rows counts for from now on. Not undone; a server whose rows have no order
-    /// but that of their keys, or that cannot tell who sees it, ignores it.
-    fn set_row_order(&mut self, _order: Matters) {}
-
-    /// See [`set_row_order`](Self::set_row_order).
-    fn row_order(&self) -> Matters {
-        Matters::Always
-    }
-
-    /// What the time counts for from now on. Where it does not count, the fingerprint has all times
-    /// relative to now. Not undone; a server that cannot tell who sees it ignores it.
-    fn set_clock(&mut self, _clock: Matters) {}
-
-    /// See [`set_clock`](Self::set_clock).
-    fn clock(&self) -> Matters {
-        Matters::Always
-    }
-
-    /// Somebody has seen what time it is, outside of the server.
-    fn show_clock(&mut self) {}
-
-    /// Whether the fingerprint has times relative to now at present.
-    fn hides_clock(&self) -> bool {
-        false
-    }
+    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError>;
 
     /// A name for the committed state that [`query`](Self::query) can see: equal while no commit
     /// and no clock move happened. Lets a caller skip queries.
     fn committed_version(&self) -> u64;
+}
 
-    /// Which numbers new tables and indexes would get, if the fingerprint does not say. No client can tell, but
-    /// the fingerprints and footprints of later steps follow from it.
-    fn numbering(&self) -> u64 {
-        0
-    }
-
+/// The operations that a depth-first search needs: undo, state fingerprints and step footprints.
+pub trait Backtrack {
     /// The present position in the undo log.
     fn mark(&self) -> Mark;
 
@@ -456,63 +336,23 @@ pub trait Database: Clone {
 
     /// Everything that the fingerprint is made of, for whoever looks for a difference: the digest of each
     /// object, and the object for a person.
-    fn parts(&self) -> Vec<(u128, String)> {
-        Vec::new()
-    }
+    fn parts(&self) -> Vec<(u128, String)>;
 
     /// What kind of object has this name in a footprint, for a person.
-    fn object_kind(&self, name: u64) -> String {
-        format!("the object {name:#x}")
-    }
+    fn object_kind(&self, name: u64) -> String;
 
-    /// What the fingerprint would be if sessions had other numbers; `None` from a server that cannot
-    /// tell, or in a state in which it cannot. Programs must not see the numbers then, nor anything
-    /// that depends on them: see [`shows_sessions`](Self::shows_sessions).
-    fn fingerprint_renamed(&mut self, _renaming: &Renaming) -> Option<u128> {
-        None
-    }
-
-    /// A hash of how a session stands in the server, whatever numbers it and others have; `alone`
-    /// gives it the number 1 and all others 0. The better it tells apart sessions that differ, the
-    /// more symmetric states are recognised.
-    fn session_colour(&mut self, _session: SessionId, _alone: &Renaming) -> u128 {
-        0
-    }
-
-    /// Whether some text that was prepared or run may tell sessions apart by their numbers or the
-    /// names of their clients.
-    fn shows_sessions(&self) -> bool {
-        true
-    }
+    /// Which numbers new tables and indexes would get, if the fingerprint does not say. No client can tell, but
+    /// the fingerprints and footprints of later steps follow from it.
+    fn numbering(&self) -> u64;
 
     /// Which rules the fingerprint and the footprints follow. It grows when a program turns out to
     /// see what programs normally cannot (a transaction id, say), and then what was recorded before
     /// is not to be compared with what is recorded after.
-    fn rules_version(&self) -> u64 {
-        0
-    }
+    fn rules_version(&self) -> u64;
 
     /// Which rules the fingerprint follows. Where it has changed, fingerprints taken before and after are not
     /// to be compared, nor the names in footprints.
-    fn fingerprint_rules(&self) -> u64 {
-        self.rules_version()
-    }
-
-    /// Whether what was done in an equal state is looked up from now on; then so many sessions are open.
-    /// What it knew is forgotten. No mark is valid on both sides of this call but those of the state in which it
-    /// is made, and of those before. Most servers remember nothing.
-    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
-
-    /// How many steps were asked of a server that remembers, and how many it has carried out.
-    fn remembered(&self) -> (u64, u64) {
-        (0, 0)
-    }
-
-    /// Whether a timer of the server may end this session's statement, transaction or session at
-    /// some time. A server that cannot tell says yes.
-    fn has_timeouts(&self, _session: SessionId) -> bool {
-        true
-    }
+    fn fingerprint_rules(&self) -> u64;
 
     /// Forgets the recorded footprint and records from now on; call before a step.
     fn begin_footprint(&mut self);
@@ -524,7 +364,149 @@ pub trait Database: Clone {
     fn footprint(&self) -> Footprint;
 
     /// The same in place of `footprint`, whose memory a server may use again.
-    fn footprint_into(&self, footprint: &mut Footprint) {
-        *footprint = self.footprint();
+    fn footprint_into(&self, footprint: &mut Footprint);
+}
+
+/// Support for the state-space reductions: symmetry, abstraction of row order and time, and
+/// memoization.
+///
+/// A server that does not support a reduction must return the conservative value that the method
+/// documents. A wrong value here can make the search skip a violation.
+pub trait Reduce {
+    /// Whether the footprints of this engine were shown to be whole: random programs come to the same
+    /// ends with and without leaving out what commutes. Unless they were, the explorer does not rely
+    /// on them and tries every order.
+    fn footprints_are_shown(&self) -> bool;
+
+    /// What the order of rows counts for from now on. Not undone; a server whose rows have no order
+    /// but that of their keys, or that cannot tell who sees it, ignores it.
+    fn set_row_order(&mut self, order: Matters);
+
+    /// See [`set_row_order`](Self::set_row_order).
+    fn row_order(&self) -> Matters;
+
+    /// What the time counts for from now on. Where it does not count, the fingerprint has all times
+    /// relative to now. Not undone; a server that cannot tell who sees it ignores it.
+    fn set_clock(&mut self, clock: Matters);
+
+    /// See [`set_clock`](Self::set_clock).
+    fn clock(&self) -> Matters;
+
+    /// Somebody has seen what time it is, outside of the server.
+    fn show_clock(&mut self);
+
+    /// Whether the fingerprint has times relative to now at present.
+    fn hides_clock(&self) -> bool;
+
+    /// What the fingerprint would be if sessions had other numbers; `None` from a server that cannot
+    /// tell, or in a state in which it cannot. Programs must not see the numbers then, nor anything
+    /// that depends on them: see [`shows_sessions`](Self::shows_sessions).
+    fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128>;
+
+    /// A hash of how a session stands in the server, whatever numbers it and others have; `alone`
+    /// gives it the number 1 and all others 0. The better it tells apart sessions that differ, the
+    /// more symmetric states are recognised.
+    fn session_colour(&mut self, session: SessionId, alone: &Renaming) -> u128;
+
+    /// Whether some text that was prepared or run may tell sessions apart by their numbers or the
+    /// names of their clients.
+    fn shows_sessions(&self) -> bool;
+
+    /// Whether a search looks up what this server did before in an equal state, instead of asking it again.
+    /// What a step answers, touches and leaves must follow from the [`fingerprint`](Self::fingerprint),
+    /// the names in its footprint included, and statements must cost more than to look them up.
+    fn is_memoizable(&self) -> bool;
+
+    /// Whether what was done in an equal state is looked up from now on; then so many sessions are open.
+    /// What it knew is forgotten. No mark is valid on both sides of this call but those of the state in which it
+    /// is made, and of those before. Most servers remember nothing.
+    fn remember(&mut self, memory: Memory, sessions: u8);
+
+    /// How many steps were asked of a server that remembers, and how many it has carried out.
+    fn remembered(&self) -> (u64, u64);
+
+    /// As [`submit`](Self::submit). A server that gives few different answers may number them: whoever
+    /// has seen a number before need not look at the answer again.
+    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted;
+
+    /// The answer that was given by number.
+    fn known_answer(&self, number: u32) -> Answer;
+}
+
+/// A complete simulated server. It is implemented for every type that has all five traits.
+///
+/// None of those traits has a default method, so a wrapper that forgets to forward one does not
+/// compile.
+pub trait Engine: Database + Configure + Audit + Backtrack + Reduce + Debug + 'static {
+    /// Returns a copy of the server as a trait object.
+    fn clone_boxed(&self) -> BoxedEngine;
+}
+
+impl<T> Engine for T
+where
+    T: Database + Configure + Audit + Backtrack + Reduce + Clone + Debug + 'static,
+{
+    fn clone_boxed(&self) -> BoxedEngine {
+        Box::new(self.clone())
+    }
+}
+
+/// A simulated server of any type.
+///
+/// The explorer uses dynamic dispatch so that it is compiled once, in its own crate and with that
+/// crate's optimization level, instead of once per server in every test binary.
+pub type BoxedEngine = Box<dyn Engine>;
+
+impl Clone for BoxedEngine {
+    fn clone(&self) -> BoxedEngine {
+        (**self).clone_boxed()
+    }
+}
+
+/// Implements [`Audit::query`] by running the query in a temporary session and undoing its effects.
+///
+/// # Errors
+/// The query's own error, or `unsupported` if it waits for a lock and reads uncommitted state.
+pub fn query_committed<D: Database + Backtrack>(
+    db: &mut D,
+    query: StatementId,
+    args: &[Value],
+) -> Result<Vec<Row>, DbError> {
+    let mark = db.mark();
+    let mut ended = Vec::new();
+    let progress = loop {
+        // A session of its own that leaves no trace.
+        let before = db.mark();
+        let session = db.connect(None);
+        let request = Request::Exec(query, args.into());
+        let (progress, sees_more) = uncommitted::watch(|| db.submit(session, &request));
+        if sees_more && !ended.is_empty() {
+            break Progress::Waits;
+        }
+        if sees_more || progress != Progress::Waits {
+            break progress;
+        }
+        let own = db
+            .waits()
+            .into_iter()
+            .filter(|wait| wait.session == session);
+        let Some(blocker) = own
+            .flat_map(|wait| wait.blockers)
+            .find(|b| !ended.contains(b))
+        else {
+            break progress;
+        };
+        db.undo_to(before);
+        db.terminate(blocker);
+        ended.push(blocker);
+    };
+    db.undo_to(mark);
+    match progress {
+        Progress::Done(Answer::Exec(result)) => Ok(result?.rows.to_vec()),
+        Progress::Done(Answer::Batch(_)) => unreachable!("a statement was sent"),
+        Progress::Waits | Progress::Pauses => Err(DbError::unsupported(
+            "a property's query that waits for a lock",
+            None,
+        )),
     }
 }

@@ -13,8 +13,8 @@
 pub mod clock;
 pub mod database;
 pub mod hash;
-pub mod numbers;
 pub mod pooler;
+pub mod server_ids;
 pub mod stamp;
 pub mod trace;
 pub mod uncommitted;

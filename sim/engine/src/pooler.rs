@@ -14,6 +14,15 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use crate::database::Audit;
+use crate::database::Backtrack;
+use crate::database::Configure;
+use crate::database::Engine;
+use crate::database::Matters;
+use crate::database::Memory;
+use crate::database::Reduce;
+use crate::database::Renaming;
+use crate::database::Submitted;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{DbError, Dialect, Isolation, Row, TransactionStatus, Value};
 use xxhash_rust::xxh3::Xxh3;
@@ -24,7 +33,7 @@ use crate::database::{
 use crate::trace::{Chance, Trace, Tracer};
 
 /// A server that can stand behind a pooler.
-pub trait Poolable: Database {
+pub trait Poolable: Engine + Clone {
     /// Whether a session that is not busy is inside a transaction, as it tells its client.
     fn transaction_status(&self, session: SessionId) -> TransactionStatus;
 }
@@ -281,6 +290,8 @@ impl<D: Poolable> Database for Pooler<D> {
         SessionId((self.pool.clients.len() - 1) as u8)
     }
 
+    fn name_client(&mut self, _session: SessionId, _name: &str) {}
+
     fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
         if self.size == 0 {
             let session = self.connect(isolation);
@@ -310,29 +321,16 @@ impl<D: Poolable> Database for Pooler<D> {
         SessionId((self.pool.clients.len() - 1) as u8)
     }
 
-    fn pool(&mut self, size: u8) -> Result<(), DbError> {
-        self.size = size;
-        Ok(())
-    }
-
-    fn pool_size(&self) -> u8 {
-        self.size
-    }
-
-    fn keep_views(&mut self) {
-        self.db.keep_views();
-    }
-
-    fn text(&self, statement: StatementId) -> Arc<str> {
-        self.db.text(statement)
-    }
-
     fn prepare(&mut self, sql: &str) -> StatementId {
         let id = self.db.prepare(sql);
         if self.size > 0 && sets_what_is_followed(sql) && !self.refused.contains(&id) {
             self.refused.push(id);
         }
         id
+    }
+
+    fn text(&self, statement: StatementId) -> Arc<str> {
+        self.db.text(statement)
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
@@ -431,11 +429,6 @@ impl<D: Poolable> Database for Pooler<D> {
         }
     }
 
-    fn has_transaction(&self, session: SessionId) -> bool {
-        let inner = self.inner(session);
-        inner.is_some_and(|inner| self.db.has_transaction(inner))
-    }
-
     fn is_gone(&self, session: SessionId) -> bool {
         match self.client(session) {
             Client::Direct(inner) => self.db.is_gone(*inner),
@@ -478,10 +471,6 @@ impl<D: Poolable> Database for Pooler<D> {
         waits
     }
 
-    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
-        self.db.set_granularity(granularity)
-    }
-
     fn pauses(&self) -> Vec<Pause> {
         let mut pauses: Vec<Pause> = self
             .db
@@ -504,6 +493,10 @@ impl<D: Poolable> Database for Pooler<D> {
         pauses
     }
 
+    fn info(&self, _session: SessionId) -> Option<String> {
+        None
+    }
+
     fn now_micros(&self) -> i64 {
         self.db.now_micros()
     }
@@ -516,12 +509,40 @@ impl<D: Poolable> Database for Pooler<D> {
         self.db.deadlines(out);
     }
 
-    fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        self.db.query(query, args)
+    fn has_timeouts(&self, _session: SessionId) -> bool {
+        true
+    }
+}
+
+impl<D: Poolable> Configure for Pooler<D> {
+    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+        self.size = size;
+        Ok(())
     }
 
-    fn tables(&self) -> Vec<String> {
-        self.db.tables()
+    fn pool_size(&self) -> u8 {
+        self.size
+    }
+
+    fn count_found_rows(&mut self, _found_rows: bool) {}
+
+    fn counts_found_rows(&self) -> bool {
+        false
+    }
+
+    fn keep_views(&mut self) {
+        self.db.keep_views();
+    }
+
+    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
+        self.db.set_granularity(granularity)
+    }
+}
+
+impl<D: Poolable> Audit for Pooler<D> {
+    fn has_transaction(&self, session: SessionId) -> bool {
+        let inner = self.inner(session);
+        inner.is_some_and(|inner| self.db.has_transaction(inner))
     }
 
     fn leftovers(&self, session: SessionId) -> Vec<String> {
@@ -533,6 +554,10 @@ impl<D: Poolable> Database for Pooler<D> {
         let session = |place: u8| self.pool.backends[usize::from(place)].session;
         let free = self.free().into_iter().map(session);
         free.flat_map(|inner| self.db.leftovers(inner)).collect()
+    }
+
+    fn tables(&self) -> Vec<String> {
+        self.db.tables()
     }
 
     fn tracer(&mut self) -> Option<&mut Tracer> {
@@ -548,10 +573,20 @@ impl<D: Poolable> Database for Pooler<D> {
         }
     }
 
+    fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        self.db.query(query, args)
+    }
+
+    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        self.query(query, args)
+    }
+
     fn committed_version(&self) -> u64 {
         self.db.committed_version()
     }
+}
 
+impl<D: Poolable> Backtrack for Pooler<D> {
     fn mark(&self) -> Mark {
         debug_assert!(self.journal.len() < 1 << JOURNAL_BITS);
         Mark(self.db.mark().0 << JOURNAL_BITS | self.journal.len())
@@ -578,8 +613,24 @@ impl<D: Poolable> Database for Pooler<D> {
         u128::from(hasher.finish()) << 64 | u128::from(low)
     }
 
+    fn parts(&self) -> Vec<(u128, String)> {
+        Vec::new()
+    }
+
+    fn object_kind(&self, name: u64) -> String {
+        format!("the object {name:#x}")
+    }
+
+    fn numbering(&self) -> u64 {
+        0
+    }
+
     fn rules_version(&self) -> u64 {
         self.db.rules_version()
+    }
+
+    fn fingerprint_rules(&self) -> u64 {
+        self.rules_version()
     }
 
     fn begin_footprint(&mut self) {
@@ -592,5 +643,63 @@ impl<D: Poolable> Database for Pooler<D> {
 
     fn footprint(&self) -> Footprint {
         self.db.footprint()
+    }
+
+    fn footprint_into(&self, footprint: &mut Footprint) {
+        *footprint = self.footprint();
+    }
+}
+
+impl<D: Poolable> Reduce for Pooler<D> {
+    fn footprints_are_shown(&self) -> bool {
+        false
+    }
+
+    fn set_row_order(&mut self, _order: Matters) {}
+
+    fn row_order(&self) -> Matters {
+        Matters::Always
+    }
+
+    fn set_clock(&mut self, _clock: Matters) {}
+
+    fn clock(&self) -> Matters {
+        Matters::Always
+    }
+
+    fn show_clock(&mut self) {}
+
+    fn hides_clock(&self) -> bool {
+        false
+    }
+
+    fn fingerprint_renamed(&mut self, _renaming: &Renaming) -> Option<u128> {
+        None
+    }
+
+    fn session_colour(&mut self, _session: SessionId, _alone: &Renaming) -> u128 {
+        0
+    }
+
+    fn shows_sessions(&self) -> bool {
+        true
+    }
+
+    fn is_memoizable(&self) -> bool {
+        false
+    }
+
+    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
+
+    fn remembered(&self) -> (u64, u64) {
+        (0, 0)
+    }
+
+    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
+        Submitted::Other(self.submit(session, request))
+    }
+
+    fn known_answer(&self, number: u32) -> Answer {
+        unreachable!("this server numbers no answers, but {number} is asked for")
     }
 }

@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use rowlock_model::Dialect;
 use rowlock_model::schedule::{Schedule, SessionId};
-use rowlock_scenarios::replay::{UUID_NODE, numbers_in};
-use rowlock_scenarios::stage::Numbered;
+use rowlock_model::server_id::Numbered;
+use rowlock_model::server_id::{UUID_NODE, numbers_in};
 
 /// Process ids of PostgreSQL: the last ones that Linux gives (`pid_max` is 4,194,304).
 pub const POSTGRES_PROCESS: Range<i64> = 4_190_001..4_190_257;

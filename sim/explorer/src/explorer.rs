@@ -5,58 +5,61 @@ use std::future::Future;
 use std::hash::Hash;
 use std::ops::ControlFlow;
 
+use rowlock_engine::database::{BoxedEngine, Engine};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Limits, Verdict, Violation};
 use rowlock_model::{DbError, Dialect, Guarantee, Isolation};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::check::Checks;
-use super::commute::{Commuting, Dependence};
-use super::confuse::{Confusing, Confusion};
-use super::error::ExploreError;
-use super::history::History;
-use super::monitor::{Monitor, NoDeadlock, Numbered, NumberedMonitor, StateProperty, When};
-use super::program::{Ending, ProcessSpec, StepEnding, Worker};
-use super::random::{FOUND_NOTHING, Random, Sampler};
-use super::reduce::{Broken, Reducer, Reductions};
-use super::replay::Replayed;
-use super::search::{Found, OnProgress, Search, Until};
-use super::survey::{Enumeration, Outcomes, Survey};
-use super::symmetry::Symmetry;
-use super::trie::Trie;
-use super::world::{Flaw, World};
-use crate::database::{Answer, Database, Matters, Progress as Reached, Request, StatementId};
-use crate::remember::Remembering;
-use crate::trace::Detail;
+use crate::error::ExploreError;
+use crate::memo::Remembering;
+use crate::program::{Ending, ProcessSpec, StepEnding, Worker};
+use crate::property::check::Checks;
+use crate::property::dependency_graph::History;
+use crate::property::monitor::{
+    Monitor, NoDeadlock, Numbered, NumberedMonitor, StateProperty, When,
+};
+use crate::reduction::reduce::{Broken, Reducer, Reductions};
+use crate::reduction::symmetry::Symmetry;
+use crate::search::dfs::{Found, OnProgress, Search, Until};
+use crate::search::random::{FOUND_NOTHING, Random, Sampler};
+use crate::search::replay::Replayed;
+use crate::selfcheck::fingerprint::{Confusing, Confusion};
+use crate::selfcheck::independence::{Commuting, Dependence};
+use crate::selfcheck::outcomes::{Enumeration, Outcomes, Survey};
+use crate::state::global::{Flaw, World};
+use crate::state::trie::Trie;
+use rowlock_engine::database::{Answer, Matters, Progress as Reached, Request, StatementId};
+use rowlock_engine::trace::Detail;
 
 /// Explores what processes do to each other in one database.
 ///
 /// ```
-/// # use rowlock_sim::explore::Explorer;
-/// # use rowlock_sim::toy::{self, Toy};
+/// # use crate::Explorer;
+/// # use crate::toy::{self, Toy};
 /// let exploration = Explorer::new(Toy::new(2))
 ///     .steps("worker", (), toy::worker)
 ///     .count(3)
 ///     .run()?;
 /// assert_eq!(exploration.verdict, rowlock_model::verdict::Verdict::Holds);
-/// # Ok::<(), rowlock_sim::explore::ExploreError>(())
+/// # Ok::<(), crate::ExploreError>(())
 /// ```
-pub struct Explorer<D> {
-    db: D,
+pub struct Explorer {
+    db: BoxedEngine,
     setup: Vec<String>,
     specs: Vec<ProcessSpec>,
     bounds: Bounds,
-    pub(super) limits: Limits,
+    pub(crate) limits: Limits,
     properties: Vec<StateProperty>,
     monitors: Vec<Box<dyn NumberedMonitor>>,
     contention_expected: bool,
     prompt_notice: bool,
     may_hang: bool,
     granularity: Granularity,
-    pub(super) reductions: Reductions,
-    pub(super) broken: Broken,
+    pub(crate) reductions: Reductions,
+    pub(crate) broken: Broken,
     /// See [`shuffled`](Explorer::shuffled).
-    pub(super) shuffled: Option<u64>,
+    pub(crate) shuffled: Option<u64>,
     guarantees: Vec<Guarantee>,
 }
 
@@ -75,7 +78,7 @@ pub struct Detailed {
     pub server_steps: (u64, u64),
 }
 
-impl<D> Debug for Explorer<D> {
+impl Debug for Explorer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Explorer")
             .field("processes", &self.specs)
@@ -85,9 +88,14 @@ impl<D> Debug for Explorer<D> {
     }
 }
 
-impl<D: Database> Explorer<D> {
+impl Explorer {
     /// Explores processes of this database, whose tables may have been set up already.
-    pub fn new(db: D) -> Explorer<D> {
+    pub fn new(db: impl Engine) -> Explorer {
+        Explorer::from_boxed(Box::new(db))
+    }
+
+    /// Like [`new`](Self::new), for a server whose type is chosen at run time.
+    pub fn from_boxed(db: BoxedEngine) -> Explorer {
         Explorer {
             db,
             setup: Vec::new(),
@@ -109,14 +117,14 @@ impl<D: Database> Explorer<D> {
 
     /// Runs a script before anything else, sent as one message.
     #[must_use]
-    pub fn setup(mut self, sql: impl Into<String>) -> Explorer<D> {
+    pub fn setup(mut self, sql: impl Into<String>) -> Explorer {
         self.setup.push(sql.into());
         self
     }
 
     /// Adds a process that runs `main` once.
     #[must_use]
-    pub fn process<F, Fut>(self, name: impl Into<String>, main: F) -> Explorer<D>
+    pub fn process<F, Fut>(self, name: impl Into<String>, main: F) -> Explorer
     where
         F: Fn(Worker) -> Fut + 'static,
         Fut: Future + 'static,
@@ -127,7 +135,7 @@ impl<D: Database> Explorer<D> {
 
     /// Adds a process that calls `step` again and again; see [`ProcessSpec::steps`].
     #[must_use]
-    pub fn steps<L, F, Fut>(self, name: impl Into<String>, local: L, step: F) -> Explorer<D>
+    pub fn steps<L, F, Fut>(self, name: impl Into<String>, local: L, step: F) -> Explorer
     where
         L: Clone + Eq + Hash + Debug + 'static,
         F: Fn(Worker, L) -> Fut + 'static,
@@ -143,12 +151,12 @@ impl<D: Database> Explorer<D> {
         clippy::should_implement_trait,
         reason = "a builder's method, not a sum"
     )]
-    pub fn add(mut self, spec: ProcessSpec) -> Explorer<D> {
+    pub fn add(mut self, spec: ProcessSpec) -> Explorer {
         self.specs.push(spec);
         self
     }
 
-    fn last(mut self, change: impl FnOnce(ProcessSpec) -> ProcessSpec) -> Explorer<D> {
+    fn last(mut self, change: impl FnOnce(ProcessSpec) -> ProcessSpec) -> Explorer {
         let spec = self.specs.pop();
         self.specs.extend(spec.map(change));
         self
@@ -156,44 +164,44 @@ impl<D: Database> Explorer<D> {
 
     /// So many of the process that was added last.
     #[must_use]
-    pub fn count(self, count: usize) -> Explorer<D> {
+    pub fn count(self, count: usize) -> Explorer {
         self.last(|spec| spec.count(count))
     }
 
     /// So many sessions for the process that was added last.
     #[must_use]
-    pub fn sessions(self, sessions: usize) -> Explorer<D> {
+    pub fn sessions(self, sessions: usize) -> Explorer {
         self.last(|spec| spec.sessions(sessions))
     }
 
     /// The isolation level of the process that was added last.
     #[must_use]
-    pub fn isolation(self, isolation: Isolation) -> Explorer<D> {
+    pub fn isolation(self, isolation: Isolation) -> Explorer {
         self.last(|spec| spec.isolation(isolation))
     }
 
     /// How far the clock of the process that was added last is ahead of the server's.
     #[must_use]
-    pub fn skew_micros(self, skew_micros: i64) -> Explorer<D> {
+    pub fn skew_micros(self, skew_micros: i64) -> Explorer {
         self.last(|spec| spec.skew_micros(skew_micros))
     }
 
     /// The process that was added last may be cancelled; see [`ProcessSpec::cancellable`].
     #[must_use]
-    pub fn cancellable(self) -> Explorer<D> {
+    pub fn cancellable(self) -> Explorer {
         self.last(ProcessSpec::cancellable)
     }
 
     /// How many faults may happen.
     #[must_use]
-    pub fn bounds(mut self, bounds: Bounds) -> Explorer<D> {
+    pub fn bounds(mut self, bounds: Bounds) -> Explorer {
         self.bounds = bounds;
         self
     }
 
     /// What the search may use.
     #[must_use]
-    pub fn limits(mut self, limits: Limits) -> Explorer<D> {
+    pub fn limits(mut self, limits: Limits) -> Explorer {
         self.limits = limits;
         self
     }
@@ -212,38 +220,38 @@ impl<D: Database> Explorer<D> {
 
     /// In every committed state, this query returns no row.
     #[must_use]
-    pub fn always(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer<D> {
+    pub fn always(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer {
         self.property(name, When::Always, sql)
     }
 
     /// In at least one committed state, this query returns a row.
     #[must_use]
-    pub fn sometimes(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer<D> {
+    pub fn sometimes(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer {
         self.property(name, When::Sometimes, sql)
     }
 
     /// When nothing is left to do, this query returns no row.
     #[must_use]
-    pub fn at_end(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer<D> {
+    pub fn at_end(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer {
         self.property(name, When::AtEnd, sql)
     }
 
     /// A property that watches events.
     #[must_use]
-    pub fn monitor(mut self, monitor: impl Monitor + 'static) -> Explorer<D> {
+    pub fn monitor(mut self, monitor: impl Monitor + 'static) -> Explorer {
         self.monitors.push(Box::new(Numbered::new(monitor)));
         self
     }
 
     /// No statement ends as the victim of a deadlock.
     #[must_use]
-    pub fn no_deadlock(self) -> Explorer<D> {
+    pub fn no_deadlock(self) -> Explorer {
         self.monitor(NoDeadlock)
     }
 
     /// What every run has to keep, whatever the program is about. Asked for twice is asked for once.
     #[must_use]
-    pub fn guarantee(mut self, guarantee: Guarantee) -> Explorer<D> {
+    pub fn guarantee(mut self, guarantee: Guarantee) -> Explorer {
         if self.guarantees.contains(&guarantee) {
             return self;
         }
@@ -256,14 +264,14 @@ impl<D: Database> Explorer<D> {
 
     /// Nothing needs to contend: switches the verdict `vacuous` for lack of contention off.
     #[must_use]
-    pub fn without_contention(mut self) -> Explorer<D> {
+    pub fn without_contention(mut self) -> Explorer {
         self.contention_expected = false;
         self
     }
 
     /// Processes that wait for ever are no violation.
     #[must_use]
-    pub fn may_hang(mut self) -> Explorer<D> {
+    pub fn may_hang(mut self) -> Explorer {
         self.may_hang = true;
         self
     }
@@ -271,28 +279,28 @@ impl<D: Database> Explorer<D> {
     /// Where one statement may give way to another: with [`Granularity::Row`] every switch between
     /// two row locks of a statement is explored too.
     #[must_use]
-    pub fn granularity(mut self, granularity: Granularity) -> Explorer<D> {
+    pub fn granularity(mut self, granularity: Granularity) -> Explorer {
         self.granularity = granularity;
         self
     }
 
     /// The server notices a crash at once. Hides what half-open connections do.
     #[must_use]
-    pub fn prompt_notice(mut self) -> Explorer<D> {
+    pub fn prompt_notice(mut self) -> Explorer {
         self.prompt_notice = true;
         self
     }
 
     /// What the exhaustive search may leave out because it would find nothing new.
     #[must_use]
-    pub fn reductions(mut self, reductions: Reductions) -> Explorer<D> {
+    pub fn reductions(mut self, reductions: Reductions) -> Explorer {
         self.reductions = reductions;
         self
     }
 
     /// Breaks a rule of the reductions on purpose, for tests that must then fail.
     #[must_use]
-    pub fn broken(mut self, broken: Broken) -> Explorer<D> {
+    pub fn broken(mut self, broken: Broken) -> Explorer {
         self.broken = broken;
         self
     }
@@ -301,7 +309,7 @@ impl<D: Database> Explorer<D> {
     /// of the reductions. Without any reduction nothing depends on the order.
     #[doc(hidden)]
     #[must_use]
-    pub fn shuffled(mut self, salt: u64) -> Explorer<D> {
+    pub fn shuffled(mut self, salt: u64) -> Explorer {
         self.shuffled = Some(salt);
         self
     }
@@ -311,36 +319,21 @@ impl<D: Database> Explorer<D> {
     /// # Errors
     /// See [`run`](Self::run).
     pub fn survey(self) -> Result<Survey, ExploreError> {
-        match D::IS_REMEMBERED && self.reductions.repeated_statements {
+        match self.db.is_memoizable() && self.reductions.repeated_statements {
             true => self.remembering().survey_all(),
             false => self.survey_all(),
         }
     }
 
     /// The same exploration of a server that can remember what it did.
-    fn remembering(self) -> Explorer<Remembering<D>> {
-        Explorer {
-            db: Remembering::new(self.db),
-            setup: self.setup,
-            specs: self.specs,
-            bounds: self.bounds,
-            limits: self.limits,
-            properties: self.properties,
-            monitors: self.monitors,
-            contention_expected: self.contention_expected,
-            prompt_notice: self.prompt_notice,
-            may_hang: self.may_hang,
-            granularity: self.granularity,
-            reductions: self.reductions,
-            broken: self.broken,
-            shuffled: self.shuffled,
-            guarantees: self.guarantees,
-        }
+    fn remembering(mut self) -> Explorer {
+        self.db = Box::new(Remembering::new(self.db));
+        self
     }
 
     /// As [`start`](Self::start), for whoever cannot answer with a verdict. To have seen nothing must not look
     /// like having found nothing.
-    pub(super) fn start_without_verdict(self) -> Result<Run<D>, ExploreError> {
+    pub(crate) fn start_without_verdict(self) -> Result<Run, ExploreError> {
         self.start()?.map_err(|over| match over.verdict {
             Verdict::Unsupported(what) => ExploreError::Unsupported(*what),
             other => ExploreError::Start(other.to_string()),
@@ -483,7 +476,7 @@ impl<D: Database> Explorer<D> {
         progress: &mut OnProgress<'_>,
         detailed: bool,
     ) -> Result<Detailed, ExploreError> {
-        match D::IS_REMEMBERED && self.reductions.repeated_statements {
+        match self.db.is_memoizable() && self.reductions.repeated_statements {
             true => self.remembering().search_all(progress, detailed),
             false => self.search_all(progress, detailed),
         }
@@ -563,7 +556,7 @@ impl<D: Database> Explorer<D> {
 
     /// Sets up and starts the processes. What is violated or not modelled before the first choice
     /// is a conclusion already.
-    pub(super) fn start(mut self) -> Result<Result<Run<D>, Exploration>, ExploreError> {
+    pub(crate) fn start(mut self) -> Result<Result<Run, Exploration>, ExploreError> {
         let conclude = |flaw, bounds| {
             let verdict = match flaw {
                 Flaw::Error(error) => return Err(error),
@@ -629,10 +622,10 @@ impl<D: Database> Explorer<D> {
 }
 
 /// What was asked, for reports.
-impl<D> Explorer<D> {
+impl Explorer {
     /// The database.
-    pub fn database(&self) -> &D {
-        &self.db
+    pub fn database(&self) -> &dyn Engine {
+        &*self.db
     }
 
     /// The scripts that are run before anything else.
@@ -666,7 +659,7 @@ fn without_details(exploration: Exploration) -> Detailed {
 }
 
 /// Runs a script in a session of its own.
-fn set_up(db: &mut impl Database, sql: &str) -> Result<(), Flaw> {
+fn set_up(db: &mut BoxedEngine, sql: &str) -> Result<(), Flaw> {
     let session = db.connect(None);
     let error = match db.submit(session, &Request::Batch(sql.into())) {
         Reached::Done(Answer::Batch(Ok(batch))) => batch.error,
@@ -687,18 +680,18 @@ fn set_up(db: &mut impl Database, sql: &str) -> Result<(), Flaw> {
 }
 
 /// An exploration under way.
-pub(super) struct Run<D> {
-    pub(super) world: World<D>,
-    pub(super) checks: Checks,
+pub(crate) struct Run {
+    pub(crate) world: World,
+    pub(crate) checks: Checks,
     bounds: Bounds,
     contention_expected: bool,
-    pub(super) guarantees: Vec<Guarantee>,
-    pub(super) reductions: Reductions,
+    pub(crate) guarantees: Vec<Guarantee>,
+    pub(crate) reductions: Reductions,
     broken: Broken,
 }
 
-impl<D: Database> Run<D> {
-    pub(super) fn counts(&self) -> Counts {
+impl Run {
+    pub(crate) fn counts(&self) -> Counts {
         Counts {
             statements: self.world.statements,
             waits: self.world.waits,
@@ -707,7 +700,7 @@ impl<D: Database> Run<D> {
         }
     }
 
-    pub(super) fn exploration(self, verdict: Verdict, counts: Counts) -> Exploration {
+    pub(crate) fn exploration(self, verdict: Verdict, counts: Counts) -> Exploration {
         Exploration {
             verdict,
             bounds: self.bounds,
@@ -716,7 +709,7 @@ impl<D: Database> Run<D> {
     }
 
     /// The exhaustive search.
-    pub(super) fn search(
+    pub(crate) fn search(
         mut self,
         limits: &Limits,
         progress: &mut OnProgress<'_>,
@@ -839,7 +832,7 @@ impl<D: Database> Run<D> {
     }
 
     /// Runs a violating path again and writes down what it did.
-    pub(super) fn violated(&mut self, path: &[Choice]) -> Result<Violation, ExploreError> {
+    pub(crate) fn violated(&mut self, path: &[Choice]) -> Result<Violation, ExploreError> {
         let replayed = self.world.replay(&mut self.checks, path)?;
         let (property, detail) = replayed
             .violation
@@ -853,7 +846,7 @@ impl<D: Database> Run<D> {
     }
 
     /// Why the question was empty, if it was.
-    pub(super) fn vacuous(&self, ends: u64) -> Option<String> {
+    pub(crate) fn vacuous(&self, ends: u64) -> Option<String> {
         for (at, property) in self.checks.properties.iter().enumerate() {
             if property.when == When::Sometimes && !self.checks.occurred[at] {
                 return Some(format!("`{}` never happened", property.name));
@@ -883,7 +876,7 @@ impl<D: Database> Run<D> {
 }
 
 /// Why a question about the ends of runs may be empty.
-pub(super) const NO_END: &str = "no run came to its end within the bounds";
+pub(crate) const NO_END: &str = "no run came to its end within the bounds";
 
 /// Behind what is not modelled nothing is left out.
 fn without_what_is_not_modelled<T>(flaw: Flaw) -> Result<Option<T>, ExploreError> {

@@ -3,7 +3,7 @@
 //!
 //! Layers, bottom up:
 //!
-//! 1. [`crate::host`] runs the code under test, one process at a time, until it asks for something.
+//! 1. [`crate::runtime`] runs the code under test, one process at a time, until it asks for something.
 //! 2. A *trie* keeps what a program does after each history, so that code is polled once a history.
 //! 3. The *world* is one server and the processes around it: choices, undo, fingerprint.
 //! 4. The *search* visits every state once, the *random* mode runs seeded executions, *replay* runs
@@ -25,56 +25,28 @@
 //! It is deterministic, awaits nothing but its sessions, its host and its own tasks, and shares no
 //! memory with other processes. The first two are checked.
 
-mod anytime;
-mod apply;
-mod check;
-mod choices;
-mod commute;
-mod confuse;
-mod cycles;
-mod deliver;
-mod dpor;
 mod error;
 mod explorer;
-mod footprints;
-mod graph;
-mod hash;
-mod history;
-mod leaks;
-mod liveness;
-mod long;
-mod minimise;
-mod modes;
-mod monitor;
-mod orders;
-mod paths;
+pub mod memo;
 mod program;
-mod random;
-mod reduce;
-mod replay;
+mod property;
+mod reduction;
+pub mod runtime;
 mod search;
-mod serial;
-mod starvation;
-mod strategy;
-mod survey;
-mod symmetry;
-mod table;
-mod trie;
-mod watch;
-mod world;
+mod selfcheck;
+mod state;
+pub mod toy;
 
-pub(crate) use hash::mix;
-
-pub use commute::Dependence;
-pub use confuse::Confusion;
 pub use error::ExploreError;
 pub use explorer::{Detailed, Explorer};
-pub use long::Checkpoints;
-pub use monitor::{Inspect, Monitor, NoDeadlock, Remark, Seen, Watch, What};
 pub use program::{Control, Ending, Failure, ProcessSpec, StepEnding, Worker};
-pub use random::Random;
-pub use reduce::{Broken, Reductions};
-pub use replay::Replayed;
-pub use search::{OnProgress, Progress};
-pub use strategy::Strategy;
-pub use survey::Survey;
+pub use property::monitor::{Inspect, Monitor, NoDeadlock, Remark, Seen, Watch, What};
+pub use reduction::reduce::{Broken, Reductions};
+pub use search::checkpointed::Checkpoints;
+pub use search::dfs::{OnProgress, Progress};
+pub use search::random::Random;
+pub use search::replay::Replayed;
+pub use search::strategy::Strategy;
+pub use selfcheck::fingerprint::Confusion;
+pub use selfcheck::independence::Dependence;
+pub use selfcheck::outcomes::Survey;

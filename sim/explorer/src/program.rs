@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use rowlock_model::{Host, Isolation};
 
-use crate::host::{Finish, Program, SimHost, SimSession, Start};
+use crate::runtime::{Finish, Program, SimHost, SimSession, Start};
 
 /// What one process is given to work with.
 #[derive(Debug)]

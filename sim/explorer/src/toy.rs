@@ -16,16 +16,26 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::database::Audit;
+use rowlock_engine::database::Backtrack;
+use rowlock_engine::database::Configure;
+use rowlock_engine::database::Matters;
+use rowlock_engine::database::Memory;
+use rowlock_engine::database::Pause;
+use rowlock_engine::database::Reduce;
+use rowlock_engine::trace::Chance;
+use rowlock_engine::trace::Tracer;
+use rowlock_model::schedule::Granularity;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{
     Batch, Column, DbError, Dialect, Isolation, Reply, Row, Session, TransactionStatus, Value,
 };
 
-use crate::database::{
+use crate::{Control, Worker};
+use rowlock_engine::database::{
     Answer, Database, Footprint, Internal, Mark, Progress, Renaming, Request, StatementId,
     Submitted, Wait,
 };
-use crate::explore::{Control, Worker};
 
 /// A seeded error of the toy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -326,7 +336,7 @@ impl Client {
 
 /// The factor of a place among things of a kind.
 fn factor(kind: u64, at: usize) -> u128 {
-    crate::explore::mix(kind, at as u64, u64::MAX)
+    crate::state::hash::mix(kind, at as u64, u64::MAX)
 }
 
 /// `sum + number * factor`.
@@ -337,11 +347,6 @@ fn plus(sum: u128, number: i64, factor: u128) -> u128 {
 impl Database for Toy {
     fn dialect(&self) -> Dialect {
         Dialect::Postgres
-    }
-
-    fn footprints_are_shown(&self) -> bool {
-        // By `tests/reductions`.
-        true
     }
 
     fn connect(&mut self, _: Option<Isolation>) -> SessionId {
@@ -355,6 +360,14 @@ impl Database for Toy {
             self.client_factors[at],
         );
         SessionId(at as u8)
+    }
+
+    fn name_client(&mut self, _session: SessionId, _name: &str) {}
+
+    fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
+        let session = self.connect(isolation);
+        self.name_client(session, name);
+        session
     }
 
     fn prepare(&mut self, sql: &str) -> StatementId {
@@ -373,28 +386,6 @@ impl Database for Toy {
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
         let submitted = self.submit_numbered(session, request);
         self.spelled_out(submitted)
-    }
-
-    fn known_answer(&self, number: u32) -> Answer {
-        Answer::Exec(Ok(self.answers[number as usize].clone()))
-    }
-
-    #[inline]
-    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
-        assert!(!self.is_busy(session), "session {} is busy", session.0);
-        match request {
-            Request::Exec(..) if self.is_gone(session) => {
-                let message = "terminating connection due to administrator command";
-                let error = DbError::postgres("57P01", message);
-                Submitted::Other(Progress::Done(Answer::Exec(Err(error))))
-            }
-            Request::Exec(statement, args) => self.exec(session, *statement, args),
-            Request::Batch(_) => Submitted::Other(Progress::Done(Answer::Batch(Ok(Batch {
-                replies: Vec::new(),
-                error: Some(DbError::unsupported("a script", Some(0))),
-                status: TransactionStatus::Idle,
-            })))),
-        }
     }
 
     fn internal(&mut self, event: Internal) -> Progress {
@@ -505,6 +496,14 @@ impl Database for Toy {
             .collect()
     }
 
+    fn pauses(&self) -> Vec<Pause> {
+        Vec::new()
+    }
+
+    fn info(&self, _session: SessionId) -> Option<String> {
+        None
+    }
+
     fn now_micros(&self) -> i64 {
         self.now_micros
     }
@@ -516,6 +515,68 @@ impl Database for Toy {
     }
 
     fn deadlines(&self, _: &mut Vec<i64>) {}
+
+    fn has_timeouts(&self, _: SessionId) -> bool {
+        false
+    }
+}
+
+impl Configure for Toy {
+    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+        match size {
+            0 => Ok(()),
+            _ => Err(DbError::unsupported(
+                format!("a pooler in front of {}", self.dialect()),
+                None,
+            )),
+        }
+    }
+
+    fn pool_size(&self) -> u8 {
+        0
+    }
+
+    fn count_found_rows(&mut self, _found_rows: bool) {}
+
+    fn counts_found_rows(&self) -> bool {
+        false
+    }
+
+    fn keep_views(&mut self) {}
+
+    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
+        match granularity {
+            Granularity::Statement => Ok(()),
+            Granularity::Row => Err(DbError::unsupported(
+                format!("row granularity on {}", self.dialect()),
+                None,
+            )),
+        }
+    }
+}
+
+impl Audit for Toy {
+    fn has_transaction(&self, _session: SessionId) -> bool {
+        false
+    }
+
+    fn leftovers(&self, _session: SessionId) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn left_in_pool(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn tables(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn tracer(&mut self) -> Option<&mut Tracer> {
+        None
+    }
+
+    fn repeat(&mut self, _session: SessionId, _chance: Chance) {}
 
     /// `running` returns the rows that are running, with their owners; `pending` and `done` the
     /// rows in that state.
@@ -539,10 +600,16 @@ impl Database for Toy {
             .collect())
     }
 
+    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        self.query(query, args)
+    }
+
     fn committed_version(&self) -> u64 {
         self.version
     }
+}
 
+impl Backtrack for Toy {
     #[inline]
     fn mark(&self) -> Mark {
         Mark(self.journal.len())
@@ -572,7 +639,72 @@ impl Database for Toy {
         self.hash
     }
 
-    fn has_timeouts(&self, _: SessionId) -> bool {
+    fn parts(&self) -> Vec<(u128, String)> {
+        Vec::new()
+    }
+
+    fn object_kind(&self, name: u64) -> String {
+        format!("the object {name:#x}")
+    }
+
+    fn numbering(&self) -> u64 {
+        0
+    }
+
+    fn rules_version(&self) -> u64 {
+        0
+    }
+
+    fn fingerprint_rules(&self) -> u64 {
+        self.rules_version()
+    }
+
+    fn begin_footprint(&mut self) {
+        self.read = 0;
+        self.written = 0;
+    }
+
+    fn end_footprint(&mut self) {}
+
+    fn footprint(&self) -> Footprint {
+        let names = |rows: u64| {
+            (0..64)
+                .filter(|at| rows >> at & 1 == 1)
+                .map(|at| at + Footprint::SHARED_BELOW)
+                .collect()
+        };
+        Footprint {
+            reads: names(self.read & !self.written),
+            writes: names(self.written),
+        }
+    }
+
+    fn footprint_into(&self, footprint: &mut Footprint) {
+        *footprint = self.footprint();
+    }
+}
+
+impl Reduce for Toy {
+    fn footprints_are_shown(&self) -> bool {
+        // By `tests/reductions`.
+        true
+    }
+
+    fn set_row_order(&mut self, _order: Matters) {}
+
+    fn row_order(&self) -> Matters {
+        Matters::Always
+    }
+
+    fn set_clock(&mut self, _clock: Matters) {}
+
+    fn clock(&self) -> Matters {
+        Matters::Always
+    }
+
+    fn show_clock(&mut self) {}
+
+    fn hides_clock(&self) -> bool {
         false
     }
 
@@ -623,24 +755,36 @@ impl Database for Toy {
         false
     }
 
-    fn begin_footprint(&mut self) {
-        self.read = 0;
-        self.written = 0;
+    fn is_memoizable(&self) -> bool {
+        false
     }
 
-    fn end_footprint(&mut self) {}
+    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
 
-    fn footprint(&self) -> Footprint {
-        let names = |rows: u64| {
-            (0..64)
-                .filter(|at| rows >> at & 1 == 1)
-                .map(|at| at + Footprint::SHARED_BELOW)
-                .collect()
-        };
-        Footprint {
-            reads: names(self.read & !self.written),
-            writes: names(self.written),
+    fn remembered(&self) -> (u64, u64) {
+        (0, 0)
+    }
+
+    #[inline]
+    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
+        assert!(!self.is_busy(session), "session {} is busy", session.0);
+        match request {
+            Request::Exec(..) if self.is_gone(session) => {
+                let message = "terminating connection due to administrator command";
+                let error = DbError::postgres("57P01", message);
+                Submitted::Other(Progress::Done(Answer::Exec(Err(error))))
+            }
+            Request::Exec(statement, args) => self.exec(session, *statement, args),
+            Request::Batch(_) => Submitted::Other(Progress::Done(Answer::Batch(Ok(Batch {
+                replies: Vec::new(),
+                error: Some(DbError::unsupported("a script", Some(0))),
+                status: TransactionStatus::Idle,
+            })))),
         }
+    }
+
+    fn known_answer(&self, number: u32) -> Answer {
+        Answer::Exec(Ok(self.answers[number as usize].clone()))
     }
 }
 

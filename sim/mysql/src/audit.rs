@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rowlock_model::TransactionStatus;
 use rowlock_model::schedule::SessionId;
 
-use super::InnoDb;
-use super::read_lock::GLOBAL;
+use crate::InnoDb;
+use crate::lock::global_read::GLOBAL;
 use rowlock_engine::database::StatementId;
 
 impl InnoDb {

@@ -3,25 +3,34 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::Audit;
+use rowlock_engine::database::Backtrack;
+use rowlock_engine::database::Configure;
+use rowlock_engine::database::Matters;
+use rowlock_engine::database::Memory;
+use rowlock_engine::database::Reduce;
+use rowlock_engine::database::Submitted;
+use rowlock_engine::database::query_committed;
+use rowlock_model::Row;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{Batch, DbError, Dialect, Isolation, Reply, Value};
 use rustc_hash::FxHashMap;
 
-use super::Store;
-use super::errors;
-use super::flavour::Flavour;
-use super::lock::ListedLock;
-use super::object::name;
-use super::run::Run;
-use super::session::{Diagnostic, Flight, SessionState, Told, Waiting};
-use super::statement::{Halt, Parsed};
+use crate::Store;
+use crate::errors;
+use crate::flavor::Flavour;
+use crate::lock::ListedLock;
+use crate::session::state::{Diagnostic, Flight, SessionState, Told, Waiting};
+use crate::session::statement::{Halt, Parsed};
+use crate::storage::journal::Run;
+use crate::storage::object::name;
 use rowlock_engine::database::{
     Answer, Database, Footprint, Internal, Mark, Pause, Progress, Renaming, Request, StatementId,
     Wait,
 };
 use rowlock_engine::trace::{Chance, Tracer};
-use rowlock_loose::parse;
-use rowlock_loose::types::DeclaredType;
+use rowlock_sql_mysql_sqlite::parse;
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 /// What a text was parsed to: its statements up to the first syntax error, and that error.
 pub(super) type Script = Rc<[Result<Rc<Parsed>, DbError>]>;
@@ -118,7 +127,7 @@ impl InnoDb {
     /// `unsupported` for options that would matter and are not modelled.
     pub fn started_with(mut self, options: &[String]) -> Result<InnoDb, DbError> {
         for option in options {
-            super::variables::start_with(&mut self.store, option)?;
+            crate::session::variables::start_with(&mut self.store, option)?;
         }
         Ok(self)
     }
@@ -475,7 +484,7 @@ impl InnoDb {
             }
             Waiting::Metadata => match self.store.metadata_wait(session) {
                 Some((table, mode)) => {
-                    let (_, name) = super::metadata::kind_and_name(&table);
+                    let (_, name) = crate::lock::mdl::kind_and_name(&table);
                     format!("metadata {name} {}", mode.name())
                 }
                 None => "metadata".to_owned(),
@@ -493,8 +502,6 @@ impl InnoDb {
 }
 
 impl Database for InnoDb {
-    const IS_REMEMBERED: bool = true;
-
     fn dialect(&self) -> Dialect {
         self.store.flavour.dialect()
     }
@@ -511,16 +518,14 @@ impl Database for InnoDb {
         })
     }
 
-    fn count_found_rows(&mut self, found_rows: bool) {
-        self.counts_found = found_rows;
-    }
-
-    fn counts_found_rows(&self) -> bool {
-        self.counts_found
-    }
-
     fn name_client(&mut self, _: SessionId, _: &str) {
         self.store.draws.expect_clients();
+    }
+
+    fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
+        let session = self.connect(isolation);
+        self.name_client(session, name);
+        session
     }
 
     fn prepare(&mut self, sql: &str) -> StatementId {
@@ -538,28 +543,6 @@ impl Database for InnoDb {
 
     fn text(&self, statement: StatementId) -> Arc<str> {
         self.text_of(statement)
-    }
-
-    fn has_transaction(&self, session: SessionId) -> bool {
-        self.is_in_transaction(session)
-    }
-
-    fn repeat(&mut self, session: SessionId, chance: Chance) {
-        if let Some(drawn) = chance.drawn {
-            self.store.session_mut(session).uuids = drawn;
-        }
-    }
-
-    fn tracer(&mut self) -> Option<&mut Tracer> {
-        Some(&mut self.store.world.trace)
-    }
-
-    fn leftovers(&self, session: SessionId) -> Vec<String> {
-        self.kept_by(session)
-    }
-
-    fn tables(&self) -> Vec<String> {
-        self.user_tables()
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
@@ -655,11 +638,6 @@ impl Database for InnoDb {
         waits
     }
 
-    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
-        self.store.set_pauses(granularity == Granularity::Row);
-        Ok(())
-    }
-
     fn pauses(&self) -> Vec<Pause> {
         let pauses = self.store.sessions().filter_map(|session| {
             let before = self.pause(session)?.to_owned();
@@ -711,15 +689,84 @@ impl Database for InnoDb {
         }
     }
 
+    fn has_timeouts(&self, _: SessionId) -> bool {
+        // Timers end waits, never a session between two statements.
+        false
+    }
+}
+
+impl Configure for InnoDb {
+    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+        match size {
+            0 => Ok(()),
+            _ => Err(DbError::unsupported(
+                format!("a pooler in front of {}", self.dialect()),
+                None,
+            )),
+        }
+    }
+
+    fn pool_size(&self) -> u8 {
+        0
+    }
+
+    fn count_found_rows(&mut self, found_rows: bool) {
+        self.counts_found = found_rows;
+    }
+
+    fn counts_found_rows(&self) -> bool {
+        self.counts_found
+    }
+
+    fn keep_views(&mut self) {}
+
+    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
+        self.store.set_pauses(granularity == Granularity::Row);
+        Ok(())
+    }
+}
+
+impl Audit for InnoDb {
+    fn has_transaction(&self, session: SessionId) -> bool {
+        self.is_in_transaction(session)
+    }
+
+    fn leftovers(&self, session: SessionId) -> Vec<String> {
+        self.kept_by(session)
+    }
+
+    fn left_in_pool(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn tables(&self) -> Vec<String> {
+        self.user_tables()
+    }
+
+    fn tracer(&mut self) -> Option<&mut Tracer> {
+        Some(&mut self.store.world.trace)
+    }
+
+    fn repeat(&mut self, session: SessionId, chance: Chance) {
+        if let Some(drawn) = chance.drawn {
+            self.store.session_mut(session).uuids = drawn;
+        }
+    }
+
+    fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        query_committed(self, query, args)
+    }
+
+    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        self.query(query, args)
+    }
+
     fn committed_version(&self) -> u64 {
         self.store.committed_version()
     }
+}
 
-    fn numbering(&self) -> u64 {
-        let counters = self.store.world.counters();
-        u64::from(counters.table) << 32 | u64::from(counters.index)
-    }
-
+impl Backtrack for InnoDb {
     fn mark(&self) -> Mark {
         self.store.mark()
     }
@@ -740,30 +787,13 @@ impl Database for InnoDb {
         name::kind(name)
     }
 
-    fn footprints_are_shown(&self) -> bool {
-        // By the random programs of `tests/reductions`.
-        true
-    }
-
-    fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128> {
-        Some(self.store.world.fingerprint_renamed(renaming))
-    }
-
-    fn session_colour(&mut self, session: SessionId, alone: &Renaming) -> u128 {
-        self.store.session_digest(session, alone)
-    }
-
-    fn shows_sessions(&self) -> bool {
-        self.store.shows_views || self.store.draws.show_sessions()
+    fn numbering(&self) -> u64 {
+        let counters = self.store.world.counters();
+        u64::from(counters.table) << 32 | u64::from(counters.index)
     }
 
     fn rules_version(&self) -> u64 {
         u64::from(self.store.shows_views) + 2 * u64::from(self.store.world.is_exact())
-    }
-
-    fn has_timeouts(&self, _: SessionId) -> bool {
-        // Timers end waits, never a session between two statements.
-        false
     }
 
     fn fingerprint_rules(&self) -> u64 {
@@ -780,5 +810,64 @@ impl Database for InnoDb {
 
     fn footprint(&self) -> Footprint {
         self.store.footprint()
+    }
+
+    fn footprint_into(&self, footprint: &mut Footprint) {
+        *footprint = self.footprint();
+    }
+}
+
+impl Reduce for InnoDb {
+    fn footprints_are_shown(&self) -> bool {
+        // By the random programs of `tests/reductions`.
+        true
+    }
+
+    fn set_row_order(&mut self, _order: Matters) {}
+
+    fn row_order(&self) -> Matters {
+        Matters::Always
+    }
+
+    fn set_clock(&mut self, _clock: Matters) {}
+
+    fn clock(&self) -> Matters {
+        Matters::Always
+    }
+
+    fn show_clock(&mut self) {}
+
+    fn hides_clock(&self) -> bool {
+        false
+    }
+
+    fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128> {
+        Some(self.store.world.fingerprint_renamed(renaming))
+    }
+
+    fn session_colour(&mut self, session: SessionId, alone: &Renaming) -> u128 {
+        self.store.session_digest(session, alone)
+    }
+
+    fn shows_sessions(&self) -> bool {
+        self.store.shows_views || self.store.draws.show_sessions()
+    }
+
+    fn is_memoizable(&self) -> bool {
+        true
+    }
+
+    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
+
+    fn remembered(&self) -> (u64, u64) {
+        (0, 0)
+    }
+
+    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
+        Submitted::Other(self.submit(session, request))
+    }
+
+    fn known_answer(&self, number: u32) -> Answer {
+        unreachable!("this server numbers no answers, but {number} is asked for")
     }
 }

@@ -2,9 +2,9 @@
 
 use rowlock_model::{DbError, Value};
 
-use super::flavour::Flavour;
-pub use rowlock_loose::errors::mysql;
-use rowlock_loose::value::mysql_text;
+use crate::flavor::Flavour;
+pub use rowlock_sql_mysql_sqlite::errors::mysql;
+use rowlock_sql_mysql_sqlite::value::mysql_text;
 
 /// How serious a warning is, as `SHOW WARNINGS` says it.
 pub fn level(code: u16) -> &'static str {

@@ -2,8 +2,8 @@
 
 use rowlock_model::{Dialect, Isolation};
 
-use rowlock_loose::storage::Ties;
-use rowlock_loose::types::Collation;
+use rowlock_sql_mysql_sqlite::exec::storage::Ties;
+use rowlock_sql_mysql_sqlite::types::Collation;
 
 /// Which server, and how it is configured where that decides about concurrency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, TransactionStatus};
 
-use super::catalog::TEMPORARY;
-use super::{AdvisoryKey, Birth, Postgres, Store, Tag, VersionId};
-use crate::plan::catalog::Table;
-use crate::plan::qualified::PUBLIC;
+use crate::{AdvisoryKey, Birth, Postgres, Store, Tag, VersionId};
 use rowlock_engine::database::StatementId;
 use rowlock_engine::trace::Trace;
+use rowlock_sql_postgres::plan::catalog::TEMPORARY;
+use rowlock_sql_postgres::plan::catalog::Table;
+use rowlock_sql_postgres::plan::qualified::PUBLIC;
 
 impl Postgres {
     /// The text of a prepared statement.
@@ -92,7 +92,7 @@ impl Store {
             let deleted = version.holders.iter().any(|holder| {
                 holder.owner.session == session
                     && holder.owner.level >= depth
-                    && matches!(holder.hold, super::Hold::Delete(_) | super::Hold::Move(_))
+                    && matches!(holder.hold, crate::Hold::Delete(_) | crate::Hold::Move(_))
             });
             let row = Row::clone(self.row(*id));
             if deleted {

@@ -3,26 +3,32 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::Audit;
+use rowlock_engine::database::Backtrack;
+use rowlock_engine::database::Configure;
+use rowlock_engine::database::Memory;
+use rowlock_engine::database::Reduce;
+use rowlock_engine::database::query_committed;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{
     Batch, DbError, Dialect, Isolation, Notice, Reply, Row, TransactionStatus, Value,
 };
 use rustc_hash::FxHashMap;
 
-use super::lock::{Deadlock, DeadlockCheck};
-use super::replies::Replies;
-use super::session::{Block, Flight, SessionState, Waiting};
-use super::settings::{SettingStack, Settings};
-use super::statement::{Attempt, Halt, Parsed};
-use super::{Message, Run, Store, errors};
-use crate::plan::types::Type;
-use crate::sql;
+use crate::lock::{Deadlock, DeadlockCheck};
+use crate::session::result_cache::Replies;
+use crate::session::settings::{SettingStack, Settings};
+use crate::session::state::{Block, Flight, SessionState, Waiting};
+use crate::session::statement::{Attempt, Halt, Parsed};
+use crate::{Message, Run, Store, errors};
 use rowlock_engine::database::{
     Answer, Database, Footprint, Internal, Mark, Matters, Pause, Progress, Renaming, Request,
     StatementId, Submitted, Wait,
 };
 use rowlock_engine::pooler::Poolable;
 use rowlock_engine::trace::{Chance, Tracer};
+use rowlock_sql_postgres::parse;
+use rowlock_sql_postgres::plan::types::Type;
 
 /// What a text was parsed to: its statements, or the syntax error.
 type Script = Result<Rc<[Rc<Parsed>]>, DbError>;
@@ -535,7 +541,7 @@ impl Postgres {
     }
 
     /// The name of a relation, for messages.
-    pub(super) fn relation_name(&self, rel: super::RelId) -> String {
+    pub(super) fn relation_name(&self, rel: crate::RelId) -> String {
         let (schema, _) = self.store.catalog_unrecorded().view(None);
         schema
             .name(rel)
@@ -551,10 +557,10 @@ impl Postgres {
                 let (blocker, ..) = cycle[(i + 1) % cycle.len()];
                 format!(
                     "Process {} waits for {} on {}; blocked by process {}.",
-                    super::pid(*waiter),
-                    super::lock::mode_name(*mode),
+                    crate::pid(*waiter),
+                    crate::lock::mode_name(*mode),
                     self.store.describe(*tag, |rel| self.relation_name(rel)),
-                    super::pid(blocker),
+                    crate::pid(blocker),
                 )
             })
             .collect();
@@ -563,7 +569,7 @@ impl Postgres {
 }
 
 fn parse(text: &str) -> Script {
-    let statements = sql::parse(text, Dialect::Postgres)?;
+    let statements = parse::parse(text, Dialect::Postgres)?;
     Ok(statements
         .into_iter()
         .map(|s| Rc::new(Parsed::new(s)))
@@ -581,11 +587,6 @@ impl Database for Postgres {
         Dialect::Postgres
     }
 
-    fn footprints_are_shown(&self) -> bool {
-        // By `tests/reductions`.
-        true
-    }
-
     fn connect(&mut self, isolation: Option<Isolation>) -> SessionId {
         let settings = Settings::new(isolation.unwrap_or(Isolation::ReadCommitted));
         let now = self.now_micros();
@@ -598,8 +599,10 @@ impl Database for Postgres {
         self.store.session_mut(session).settings.name_client(name);
     }
 
-    fn keep_views(&mut self) {
-        self.store.show_views();
+    fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
+        let session = self.connect(isolation);
+        self.name_client(session, name);
+        session
     }
 
     fn prepare(&mut self, sql: &str) -> StatementId {
@@ -617,22 +620,6 @@ impl Database for Postgres {
 
     fn text(&self, statement: StatementId) -> Arc<str> {
         self.text_of(statement)
-    }
-
-    fn has_transaction(&self, session: SessionId) -> bool {
-        self.is_in_transaction(session)
-    }
-
-    fn tracer(&mut self) -> Option<&mut Tracer> {
-        Some(&mut self.store.world.trace)
-    }
-
-    fn leftovers(&self, session: SessionId) -> Vec<String> {
-        self.kept_by(session)
-    }
-
-    fn tables(&self) -> Vec<String> {
-        self.user_tables()
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
@@ -679,27 +666,6 @@ impl Database for Postgres {
         self.spare = Some(attempt);
         self.store.end_looking(&progress, self.only_asks);
         progress
-    }
-
-    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
-        let progress = self.submit(session, request);
-        if let (Request::Exec(statement, _), Progress::Done(Answer::Exec(Ok(reply)))) =
-            (request, &progress)
-            && let Some(number) = self.replies.number(*statement, reply)
-        {
-            return Submitted::Known(number);
-        }
-        Submitted::Other(progress)
-    }
-
-    fn repeat(&mut self, session: SessionId, chance: Chance) {
-        if let Some(drawn) = chance.drawn {
-            Rc::make_mut(&mut self.store.session_mut(session).drawn).uuids = drawn;
-        }
-    }
-
-    fn known_answer(&self, number: u32) -> Answer {
-        Answer::Exec(Ok(self.replies.get(number).clone()))
     }
 
     fn internal(&mut self, event: Internal) -> Progress {
@@ -792,11 +758,6 @@ impl Database for Postgres {
         waits
     }
 
-    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
-        self.store.set_pauses(granularity == Granularity::Row);
-        Ok(())
-    }
-
     fn pauses(&self) -> Vec<Pause> {
         let pause = |session: SessionId| {
             let flight = self.store.session(session).flight.as_ref()?;
@@ -809,6 +770,10 @@ impl Database for Postgres {
             }
         };
         self.sessions().filter_map(pause).collect()
+    }
+
+    fn info(&self, _session: SessionId) -> Option<String> {
+        None
     }
 
     #[inline]
@@ -844,11 +809,144 @@ impl Database for Postgres {
         }
     }
 
+    fn has_timeouts(&self, session: SessionId) -> bool {
+        self.store.session(session).has_timeouts()
+    }
+}
+
+impl Configure for Postgres {
+    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+        match size {
+            0 => Ok(()),
+            _ => Err(DbError::unsupported(
+                format!("a pooler in front of {}", self.dialect()),
+                None,
+            )),
+        }
+    }
+
+    fn pool_size(&self) -> u8 {
+        0
+    }
+
+    fn count_found_rows(&mut self, _found_rows: bool) {}
+
+    fn counts_found_rows(&self) -> bool {
+        false
+    }
+
+    fn keep_views(&mut self) {
+        self.store.show_views();
+    }
+
+    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
+        self.store.set_pauses(granularity == Granularity::Row);
+        Ok(())
+    }
+}
+
+impl Audit for Postgres {
+    fn has_transaction(&self, session: SessionId) -> bool {
+        self.is_in_transaction(session)
+    }
+
+    fn leftovers(&self, session: SessionId) -> Vec<String> {
+        self.kept_by(session)
+    }
+
+    fn left_in_pool(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn tables(&self) -> Vec<String> {
+        self.user_tables()
+    }
+
+    fn tracer(&mut self) -> Option<&mut Tracer> {
+        Some(&mut self.store.world.trace)
+    }
+
+    fn repeat(&mut self, session: SessionId, chance: Chance) {
+        if let Some(drawn) = chance.drawn {
+            Rc::make_mut(&mut self.store.session_mut(session).drawn).uuids = drawn;
+        }
+    }
+
+    fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        query_committed(self, query, args)
+    }
+
     fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         self.only_asks = true;
         let rows = self.query(query, args);
         self.only_asks = false;
         rows
+    }
+
+    #[inline]
+    fn committed_version(&self) -> u64 {
+        self.store.committed_version()
+    }
+}
+
+impl Backtrack for Postgres {
+    #[inline]
+    fn mark(&self) -> Mark {
+        self.store.mark()
+    }
+
+    fn undo_to(&mut self, mark: Mark) {
+        self.store.undo_to(mark);
+    }
+
+    fn fingerprint(&mut self) -> u128 {
+        self.store.fingerprint()
+    }
+
+    fn parts(&self) -> Vec<(u128, String)> {
+        self.store.world.parts()
+    }
+
+    fn object_kind(&self, name: u64) -> String {
+        format!("the object {name:#x}")
+    }
+
+    fn numbering(&self) -> u64 {
+        0
+    }
+
+    #[inline]
+    fn rules_version(&self) -> u64 {
+        let world = &self.store.world;
+        let seen = 2 * world.orders_seen() as u64 + u64::from(world.is_clock_seen());
+        self.store.detail() + 4 * seen
+    }
+
+    fn fingerprint_rules(&self) -> u64 {
+        self.rules_version() << 32 | u64::from(self.store.world.rules())
+    }
+
+    fn begin_footprint(&mut self) {
+        self.store.begin_footprint();
+    }
+
+    fn end_footprint(&mut self) {
+        self.store.end_footprint();
+    }
+
+    fn footprint(&self) -> Footprint {
+        self.store.footprint()
+    }
+
+    fn footprint_into(&self, footprint: &mut Footprint) {
+        self.store.world.footprint.footprint_into(footprint);
+    }
+}
+
+impl Reduce for Postgres {
+    fn footprints_are_shown(&self) -> bool {
+        // By `tests/reductions`.
+        true
     }
 
     fn set_row_order(&mut self, order: Matters) {
@@ -876,24 +974,6 @@ impl Database for Postgres {
         self.store.world.hides_clock()
     }
 
-    #[inline]
-    fn committed_version(&self) -> u64 {
-        self.store.committed_version()
-    }
-
-    #[inline]
-    fn mark(&self) -> Mark {
-        self.store.mark()
-    }
-
-    fn undo_to(&mut self, mark: Mark) {
-        self.store.undo_to(mark);
-    }
-
-    fn fingerprint(&mut self) -> u128 {
-        self.store.fingerprint()
-    }
-
     fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128> {
         // The bookkeeping of SERIALIZABLE is kept in an order that depends on sessions.
         (!self.store.ssi_in_use()).then(|| self.store.world.fingerprint_renamed(renaming))
@@ -907,39 +987,29 @@ impl Database for Postgres {
         self.shows_sessions || self.store.draws.show_sessions()
     }
 
-    #[inline]
-    fn rules_version(&self) -> u64 {
-        let world = &self.store.world;
-        let seen = 2 * world.orders_seen() as u64 + u64::from(world.is_clock_seen());
-        self.store.detail() + 4 * seen
+    fn is_memoizable(&self) -> bool {
+        false
     }
 
-    fn has_timeouts(&self, session: SessionId) -> bool {
-        self.store.session(session).has_timeouts()
+    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
+
+    fn remembered(&self) -> (u64, u64) {
+        (0, 0)
     }
 
-    fn parts(&self) -> Vec<(u128, String)> {
-        self.store.world.parts()
+    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
+        let progress = self.submit(session, request);
+        if let (Request::Exec(statement, _), Progress::Done(Answer::Exec(Ok(reply)))) =
+            (request, &progress)
+            && let Some(number) = self.replies.number(*statement, reply)
+        {
+            return Submitted::Known(number);
+        }
+        Submitted::Other(progress)
     }
 
-    fn fingerprint_rules(&self) -> u64 {
-        self.rules_version() << 32 | u64::from(self.store.world.rules())
-    }
-
-    fn begin_footprint(&mut self) {
-        self.store.begin_footprint();
-    }
-
-    fn end_footprint(&mut self) {
-        self.store.end_footprint();
-    }
-
-    fn footprint(&self) -> Footprint {
-        self.store.footprint()
-    }
-
-    fn footprint_into(&self, footprint: &mut Footprint) {
-        self.store.world.footprint.footprint_into(footprint);
+    fn known_answer(&self, number: u32) -> Answer {
+        Answer::Exec(Ok(self.replies.get(number).clone()))
     }
 }
 

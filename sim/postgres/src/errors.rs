@@ -343,7 +343,7 @@ pub(crate) fn duplicate_type(name: &str) -> DbError {
 
 /// 42704: no such setting.
 pub(crate) fn unknown_setting(name: &str) -> DbError {
-    if crate::parameters::is_real(name) {
+    if crate::session::parameters::is_real(name) {
         return DbError::unsupported(format!("the parameter {name}"), None);
     }
     DbError::postgres(

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, ErrorClass, Value};
 
-use super::ddl::refuse;
-use super::exec::Exec;
-use super::image::SchemaEntry;
-use rowlock_loose::catalog::{KeyPart, Table};
-use rowlock_loose::expr::{Expr, Unary};
-use rowlock_loose::plan::{Ddl, PlanKind, Redefinition};
-use rowlock_loose::rewrite;
-use rowlock_loose::run::Executor;
-use rowlock_loose::storage::Stop;
-use rowlock_loose::store::store;
-use rowlock_loose::value::truth;
+use crate::ddl::refuse;
+use crate::exec::Exec;
+use crate::image::SchemaEntry;
+use rowlock_sql_mysql_sqlite::catalog::{KeyPart, Table};
+use rowlock_sql_mysql_sqlite::exec::Executor;
+use rowlock_sql_mysql_sqlite::exec::assign::store;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::parse::rewrite;
+use rowlock_sql_mysql_sqlite::plan::expr::{Expr, Unary};
+use rowlock_sql_mysql_sqlite::plan::{Ddl, PlanKind, Redefinition};
+use rowlock_sql_mysql_sqlite::value::truth;
 
 /// What SQLite takes for a constant default of a column that is added: a literal, with a sign or a cast.
 fn is_literal(expr: &Expr) -> bool {
@@ -63,11 +63,11 @@ impl Exec<'_> {
 
     /// What a stored text defines.
     pub(super) fn read_again(&self, text: &str) -> Result<Ddl, Stop> {
-        let mut parsed = rowlock_loose::parse(text, Dialect::Sqlite).into_iter();
+        let mut parsed = rowlock_sql_mysql_sqlite::parse(text, Dialect::Sqlite).into_iter();
         let Some(parsed) = parsed.next() else {
             panic!("a stored text is empty")
         };
-        match rowlock_loose::lower(&parsed?, &self.image, &[])?.kind {
+        match rowlock_sql_mysql_sqlite::lower(&parsed?, &self.image, &[])?.kind {
             PlanKind::Ddl(ddl) => Ok(*ddl),
             other => panic!("a stored text is a change of the schema, not {other:?}"),
         }
@@ -122,11 +122,12 @@ impl Exec<'_> {
                     .views
                     .get(&entry.name.to_ascii_lowercase())
             {
-                let mut parsed = rowlock_loose::parse(&view.query, Dialect::Sqlite).into_iter();
+                let mut parsed =
+                    rowlock_sql_mysql_sqlite::parse(&view.query, Dialect::Sqlite).into_iter();
                 let Some(Ok(parsed)) = parsed.next() else {
                     panic!("the query of a view cannot be read again")
                 };
-                rowlock_loose::lower(&parsed, &self.image, &[])
+                rowlock_sql_mysql_sqlite::lower(&parsed, &self.image, &[])
                     .map_err(|error| in_text(entry, after, error.into()))?;
             }
         }
@@ -226,7 +227,9 @@ impl Exec<'_> {
         let is_key = |primary: bool| {
             table.indexes.iter().any(|index| {
                 let single = primary || index.keys.len() == 1;
-                let part = |key: &rowlock_loose::catalog::IndexKey| key.part == KeyPart::Column(at);
+                let part = |key: &rowlock_sql_mysql_sqlite::catalog::IndexKey| {
+                    key.part == KeyPart::Column(at)
+                };
                 index.from_constraint
                     && index.primary == primary
                     && single

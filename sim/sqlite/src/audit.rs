@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 
-use super::Sqlite;
-use super::session::Lock;
+use crate::Sqlite;
+use crate::session::Lock;
 use rowlock_engine::database::StatementId;
 
 impl Sqlite {

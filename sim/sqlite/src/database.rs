@@ -3,24 +3,34 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::Audit;
+use rowlock_engine::database::Backtrack;
+use rowlock_engine::database::Configure;
+use rowlock_engine::database::Matters;
+use rowlock_engine::database::Memory;
+use rowlock_engine::database::Pause;
+use rowlock_engine::database::Reduce;
+use rowlock_engine::database::Renaming;
+use rowlock_engine::database::Submitted;
+use rowlock_model::schedule::Granularity;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Batch, DbError, Dialect, Isolation, Reply, Row, Value};
 
-use super::Sqlite;
-use super::exec::Exec;
-use super::lock::busy;
-use super::object::{Inner, Key, Object};
-use super::session::{Counts, Flight, Lock, Need, SessionState, Settings};
-use super::statement::Halt;
-use super::transaction::ended;
+use crate::Sqlite;
+use crate::exec::Exec;
+use crate::lock::busy;
+use crate::object::{Inner, Key, Object};
+use crate::session::{Counts, Flight, Lock, Need, SessionState, Settings};
+use crate::statement::Halt;
+use crate::transaction::ended;
 use rowlock_engine::database::{
     Answer, Database, Footprint, Internal, Mark, Progress, Request, StatementId, Wait,
 };
 use rowlock_engine::trace::{Chance, Tracer};
-use rowlock_loose::parse::Parsed;
-use rowlock_loose::plan::PlanKind;
-use rowlock_loose::run::Executor;
-use rowlock_loose::storage::Stop;
+use rowlock_sql_mysql_sqlite::exec::Executor;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::parse::Parsed;
+use rowlock_sql_mysql_sqlite::plan::PlanKind;
 
 /// A request being carried out.
 struct Work {
@@ -38,7 +48,7 @@ impl Sqlite {
         if let Some(script) = self.scripts.get(text) {
             return Rc::clone(script);
         }
-        let parsed = rowlock_loose::parse(text, Dialect::Sqlite);
+        let parsed = rowlock_sql_mysql_sqlite::parse(text, Dialect::Sqlite);
         let script: Script = parsed.into_iter().map(|p| p.map(Rc::new)).collect();
         self.scripts.insert(text.into(), Rc::clone(&script));
         script
@@ -191,15 +201,8 @@ impl Sqlite {
 }
 
 impl Database for Sqlite {
-    const IS_REMEMBERED: bool = true;
-
     fn dialect(&self) -> Dialect {
         Dialect::Sqlite
-    }
-
-    fn footprints_are_shown(&self) -> bool {
-        // By the random programs of `tests/reductions`.
-        true
     }
 
     fn connect(&mut self, _isolation: Option<Isolation>) -> SessionId {
@@ -208,7 +211,7 @@ impl Database for Sqlite {
         counters.sessions += 1;
         let state = SessionState {
             settings: Settings {
-                synchronous: super::session::Synchronous(2),
+                synchronous: crate::session::Synchronous(2),
                 ..Settings::default()
             },
             ..SessionState::default()
@@ -217,6 +220,14 @@ impl Database for Sqlite {
             Some(Key::Session(session)),
             Object(Inner::Session(session, Box::new(state))),
         );
+        session
+    }
+
+    fn name_client(&mut self, _session: SessionId, _name: &str) {}
+
+    fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
+        let session = self.connect(isolation);
+        self.name_client(session, name);
         session
     }
 
@@ -236,28 +247,6 @@ impl Database for Sqlite {
 
     fn text(&self, statement: StatementId) -> Arc<str> {
         self.text_of(statement)
-    }
-
-    fn has_transaction(&self, session: SessionId) -> bool {
-        self.is_in_transaction(session)
-    }
-
-    fn repeat(&mut self, session: SessionId, chance: Chance) {
-        if let Some(drawn) = chance.drawn {
-            self.session_mut(session).drawn = drawn;
-        }
-    }
-
-    fn tracer(&mut self) -> Option<&mut Tracer> {
-        Some(&mut self.world.trace)
-    }
-
-    fn leftovers(&self, session: SessionId) -> Vec<String> {
-        self.kept_by(session)
-    }
-
-    fn tables(&self) -> Vec<String> {
-        self.user_tables()
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
@@ -356,6 +345,14 @@ impl Database for Sqlite {
         self.sessions().filter_map(wait).collect()
     }
 
+    fn pauses(&self) -> Vec<Pause> {
+        Vec::new()
+    }
+
+    fn info(&self, _session: SessionId) -> Option<String> {
+        None
+    }
+
     fn now_micros(&self) -> i64 {
         self.now()
     }
@@ -374,6 +371,72 @@ impl Database for Sqlite {
         self.times_in_rows(now, out);
     }
 
+    fn has_timeouts(&self, _session: SessionId) -> bool {
+        true
+    }
+}
+
+impl Configure for Sqlite {
+    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+        match size {
+            0 => Ok(()),
+            _ => Err(DbError::unsupported(
+                format!("a pooler in front of {}", self.dialect()),
+                None,
+            )),
+        }
+    }
+
+    fn pool_size(&self) -> u8 {
+        0
+    }
+
+    fn count_found_rows(&mut self, _found_rows: bool) {}
+
+    fn counts_found_rows(&self) -> bool {
+        false
+    }
+
+    fn keep_views(&mut self) {}
+
+    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
+        match granularity {
+            Granularity::Statement => Ok(()),
+            Granularity::Row => Err(DbError::unsupported(
+                format!("row granularity on {}", self.dialect()),
+                None,
+            )),
+        }
+    }
+}
+
+impl Audit for Sqlite {
+    fn has_transaction(&self, session: SessionId) -> bool {
+        self.is_in_transaction(session)
+    }
+
+    fn leftovers(&self, session: SessionId) -> Vec<String> {
+        self.kept_by(session)
+    }
+
+    fn left_in_pool(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn tables(&self) -> Vec<String> {
+        self.user_tables()
+    }
+
+    fn tracer(&mut self) -> Option<&mut Tracer> {
+        Some(&mut self.world.trace)
+    }
+
+    fn repeat(&mut self, session: SessionId, chance: Chance) {
+        if let Some(drawn) = chance.drawn {
+            self.session_mut(session).drawn = drawn;
+        }
+    }
+
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         self.note_query();
         let script = Rc::clone(&self.prepared[query.0 as usize]);
@@ -388,7 +451,7 @@ impl Database for Sqlite {
             }
         };
         let image = Rc::clone(&self.file().image);
-        let plan = rowlock_loose::lower(parsed, &*image, args)?;
+        let plan = rowlock_sql_mysql_sqlite::lower(parsed, &*image, args)?;
         if !matches!(plan.kind, PlanKind::Query(_)) {
             return Err(DbError::unsupported("a property that changes data", None));
         }
@@ -404,10 +467,16 @@ impl Database for Sqlite {
         }
     }
 
+    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        self.query(query, args)
+    }
+
     fn committed_version(&self) -> u64 {
         self.world.counters().committed
     }
+}
 
+impl Backtrack for Sqlite {
     fn mark(&self) -> Mark {
         self.world.mark()
     }
@@ -422,6 +491,14 @@ impl Database for Sqlite {
 
     fn parts(&self) -> Vec<(u128, String)> {
         self.world.parts()
+    }
+
+    fn object_kind(&self, name: u64) -> String {
+        format!("the object {name:#x}")
+    }
+
+    fn numbering(&self) -> u64 {
+        0
     }
 
     fn rules_version(&self) -> u64 {
@@ -442,6 +519,65 @@ impl Database for Sqlite {
 
     fn footprint(&self) -> Footprint {
         self.world.footprint.footprint()
+    }
+
+    fn footprint_into(&self, footprint: &mut Footprint) {
+        *footprint = self.footprint();
+    }
+}
+
+impl Reduce for Sqlite {
+    fn footprints_are_shown(&self) -> bool {
+        // By the random programs of `tests/reductions`.
+        true
+    }
+
+    fn set_row_order(&mut self, _order: Matters) {}
+
+    fn row_order(&self) -> Matters {
+        Matters::Always
+    }
+
+    fn set_clock(&mut self, _clock: Matters) {}
+
+    fn clock(&self) -> Matters {
+        Matters::Always
+    }
+
+    fn show_clock(&mut self) {}
+
+    fn hides_clock(&self) -> bool {
+        false
+    }
+
+    fn fingerprint_renamed(&mut self, _renaming: &Renaming) -> Option<u128> {
+        None
+    }
+
+    fn session_colour(&mut self, _session: SessionId, _alone: &Renaming) -> u128 {
+        0
+    }
+
+    fn shows_sessions(&self) -> bool {
+        true
+    }
+
+    fn is_memoizable(&self) -> bool {
+        true
+    }
+
+    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
+
+    fn remembered(&self) -> (u64, u64) {
+        (0, 0)
+    }
+
+    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
+        Submitted::Other(self.submit(session, request))
+    }
+
+    fn known_answer(&self, number: u32) -> Answer {
+        unreachable!("this server numbers no answers, but {number} is asked for")
     }
 }
 
@@ -468,7 +604,7 @@ impl Sqlite {
             for row in image.data(table.id).rows.values() {
                 let times = row.iter().filter_map(|value| match value {
                     Value::Text(text) if text.len() >= 19 => {
-                        rowlock_loose::temporal::parse_datetime(text)
+                        rowlock_sql_mysql_sqlite::functions::temporal::parse_datetime(text)
                     }
                     Value::Int(number) => instant(*number, now),
                     _ => None,

@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, Row, Value};
 
-use super::exec::{Exec, compare_keys, duplicate_error};
-use super::image::{Schema, SchemaEntry};
-use rowlock_loose::catalog::{Index, Table, View};
-use rowlock_loose::errors;
-use rowlock_loose::plan::{Ddl, Redefinition};
-use rowlock_loose::query::Query;
-use rowlock_loose::rewrite::stored;
-use rowlock_loose::run::Executor;
-use rowlock_loose::storage::Stop;
-use rowlock_loose::store::store;
-use rowlock_loose::trigger::Trigger;
-use rowlock_loose::types::Affinity;
+use crate::exec::{Exec, compare_keys, duplicate_error};
+use crate::image::{Schema, SchemaEntry};
+use rowlock_sql_mysql_sqlite::catalog::{Index, Table, View};
+use rowlock_sql_mysql_sqlite::errors;
+use rowlock_sql_mysql_sqlite::exec::Executor;
+use rowlock_sql_mysql_sqlite::exec::assign::store;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::parse::rewrite::stored;
+use rowlock_sql_mysql_sqlite::plan::query::Query;
+use rowlock_sql_mysql_sqlite::plan::trigger::Trigger;
+use rowlock_sql_mysql_sqlite::plan::{Ddl, Redefinition};
+use rowlock_sql_mysql_sqlite::types::Affinity;
 
 pub(super) fn refuse(message: impl Into<String>) -> Stop {
     errors::sqlite(1, message).into()

@@ -8,28 +8,30 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Dialect, Row, Value};
 
-use super::choose;
-use super::foreign_key;
-use super::image::{Image, master_rows};
-use super::info;
-use super::session::{Counts, Settings};
-use super::tracing::Tracing;
-use super::trigger::Firing;
-use rowlock_engine::numbers::random;
+use crate::foreign_key;
+use crate::image::{Image, master_rows};
+use crate::optimizer;
+use crate::session::{Counts, Settings};
+use crate::table_info;
+use crate::tracing::Tracing;
+use crate::trigger::Firing;
+use rowlock_engine::server_ids::random;
 use rowlock_engine::trace::Condition;
-use rowlock_loose::catalog::VirtualTable;
-use rowlock_loose::catalog::{ConflictAction, ForeignKey, Index, KeyPart, Table, TableId};
-use rowlock_loose::errors;
-use rowlock_loose::eval::Tuple;
-use rowlock_loose::expr::{Comparison, Expr, HostFunction};
-use rowlock_loose::plan::{Upsert, UpsertTarget};
-use rowlock_loose::run::Executor;
-use rowlock_loose::storage::{
+use rowlock_sql_mysql_sqlite::catalog::VirtualTable;
+use rowlock_sql_mysql_sqlite::catalog::{
+    ConflictAction, ForeignKey, Index, KeyPart, Table, TableId,
+};
+use rowlock_sql_mysql_sqlite::errors;
+use rowlock_sql_mysql_sqlite::exec::Executor;
+use rowlock_sql_mysql_sqlite::exec::eval::Tuple;
+use rowlock_sql_mysql_sqlite::exec::storage::{
     Access, Candidate, Choice, Host, Inserted, NewRow, Scan, SourcePlan, Stop, Storage, StoredRow,
 };
-use rowlock_loose::table_function::TableFunction;
-use rowlock_loose::trigger::{Event, Time};
-use rowlock_loose::value::{as_int_cut, compare, sqlite_text, truth};
+use rowlock_sql_mysql_sqlite::functions::table_function::TableFunction;
+use rowlock_sql_mysql_sqlite::plan::expr::{Comparison, Expr, HostFunction};
+use rowlock_sql_mysql_sqlite::plan::trigger::{Event, Time};
+use rowlock_sql_mysql_sqlite::plan::{Upsert, UpsertTarget};
+use rowlock_sql_mysql_sqlite::value::{as_int_cut, compare, sqlite_text, truth};
 
 /// Milliseconds from the beginning of Julian days to 1970-01-01.
 const EPOCH_JULIAN_MS: i64 = 210_866_760_000_000;
@@ -367,7 +369,7 @@ impl Host for Exec<'_> {
             HostFunction::LastInsertId => Value::Int(self.counts.last_insert_rowid),
             HostFunction::RowCount => Value::Int(self.counts.changes),
             HostFunction::TotalChanges => Value::Int(self.counts.total_changes),
-            HostFunction::Version => Value::text(super::VERSION),
+            HostFunction::Version => Value::text(crate::VERSION),
             HostFunction::RandomInteger => Value::Int(self.random().cast_signed()),
             HostFunction::RandomBlob => self.random_blob(args)?,
             other => {
@@ -416,7 +418,7 @@ impl Storage for Exec<'_> {
     fn choose(&mut self, plan: &SourcePlan<'_>) -> Result<Choice, Stop> {
         // The choice follows from the statement alone: numbers of rows are not known without `ANALYZE`.
         let chosen = plan.source.chosen.recall(plan, 0, || {
-            choose::choose(plan).map(|choice| (choice, Vec::new()))
+            optimizer::choose(plan).map(|choice| (choice, Vec::new()))
         });
         Ok(chosen?.0)
     }
@@ -428,7 +430,8 @@ impl Storage for Exec<'_> {
         if by_rowid
             && let (Some(condition), Some(values)) =
                 (scan.access.conditions.first(), scan.bounds.first())
-            && scan.entry.conditions[*condition].op == rowlock_loose::query::KeyOp::Eq
+            && scan.entry.conditions[*condition].op
+                == rowlock_sql_mysql_sqlite::plan::query::KeyOp::Eq
             && let [Value::Int(rowid)] = values[..]
         {
             return Ok(Cursor {
@@ -650,7 +653,7 @@ impl Storage for Exec<'_> {
             return foreign_key::dangling(&self.image, name.as_deref());
         }
         Ok(match name {
-            Some(name) => info::rows(&self.image.schema, function, &name),
+            Some(name) => table_info::rows(&self.image.schema, function, &name),
             None => Vec::new(),
         })
     }

@@ -2,9 +2,9 @@
 
 use rowlock_model::schedule::SessionId;
 
-use super::Sqlite;
-use super::session::Lock;
-use rowlock_loose::catalog::TableId;
+use crate::Sqlite;
+use crate::session::Lock;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// The order of commits: read by whoever takes a snapshot.
 const COMMITS: u64 = 1;

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
 
-use super::image::Image;
-use super::session::Settings;
-use rowlock_loose::catalog::{ForeignKey, Table};
-use rowlock_loose::errors;
-use rowlock_loose::expr::Comparison;
-use rowlock_loose::storage::Stop;
-use rowlock_loose::value::compare;
+use crate::image::Image;
+use crate::session::Settings;
+use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, Table};
+use rowlock_sql_mysql_sqlite::errors;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::plan::expr::Comparison;
+use rowlock_sql_mysql_sqlite::value::compare;
 
 /// `SQLITE_CONSTRAINT_FOREIGNKEY`.
 pub(super) fn failed() -> DbError {
@@ -51,7 +51,7 @@ pub(super) fn parent_columns(key: &ForeignKey, parent: &Table) -> Option<Vec<usi
     if columns.len() == 1 && parent.rowid_alias == Some(columns[0]) {
         return Some(columns);
     }
-    let covers = |index: &rowlock_loose::catalog::Index| {
+    let covers = |index: &rowlock_sql_mysql_sqlite::catalog::Index| {
         index.unique
             && index.filter.is_none()
             && index.keys.len() == columns.len()

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use rowlock_model::{Row, Value};
 
 use rowlock_engine::world::Digest;
-use rowlock_loose::catalog::{Catalog, Relation, Table, TableId, View, VirtualTable};
-use rowlock_loose::trigger::Trigger;
-use rowlock_loose::types::{Affinity, DeclaredType};
+use rowlock_sql_mysql_sqlite::catalog::{Catalog, Relation, Table, TableId, View, VirtualTable};
+use rowlock_sql_mysql_sqlite::plan::trigger::Trigger;
+use rowlock_sql_mysql_sqlite::types::{Affinity, DeclaredType};
 
 /// From here on tables are temporary.
 const FIRST_TEMPORARY: u32 = 1 << 31;

@@ -2,25 +2,25 @@
 
 mod alter;
 mod audit;
-mod choose;
 mod database;
 mod ddl;
 mod exec;
 mod footprint;
 mod foreign_key;
 mod image;
-mod info;
 mod lock;
-mod log;
 mod object;
+mod optimizer;
 mod pragma;
 mod referential;
 mod sequence;
 mod session;
 mod statement;
+mod table_info;
 mod tracing;
 mod transaction;
 mod trigger;
+mod wal;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -34,8 +34,8 @@ pub use self::object::{Counters, Key, Object};
 use self::object::{File, Inner};
 use self::session::SessionState;
 use rowlock_engine::world::{Slot, World};
-use rowlock_loose::parse::Parsed;
-use rowlock_loose::plan::Plan;
+use rowlock_sql_mysql_sqlite::parse::Parsed;
+use rowlock_sql_mysql_sqlite::plan::Plan;
 
 /// What `sqlite_version()` says: the version that comes with the live sessions.
 const VERSION: &str = "3.51.3";

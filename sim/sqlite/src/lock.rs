@@ -5,9 +5,9 @@
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
-use super::Sqlite;
-use super::session::{Lock, Need};
-use rowlock_loose::errors;
+use crate::Sqlite;
+use crate::session::{Lock, Need};
+use rowlock_sql_mysql_sqlite::errors;
 
 /// Why a lock is not to be had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

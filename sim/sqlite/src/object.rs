@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use rowlock_model::schedule::SessionId;
 
-use super::image::Image;
-use super::log::Log;
-use super::session::SessionState;
+use crate::image::Image;
+use crate::session::SessionState;
+use crate::wal::Log;
 use rowlock_engine::world::{self, Digest, World};
 
 /// What names an object.

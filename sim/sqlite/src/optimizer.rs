@@ -8,15 +8,15 @@
 
 use rowlock_model::DbError;
 
-use rowlock_loose::catalog::{Index, KeyPart, Table};
-use rowlock_loose::errors;
-use rowlock_loose::expr::{Compare, Expr};
-use rowlock_loose::lower::{at_entry, may_be_absent};
-use rowlock_loose::query::{
+use rowlock_sql_mysql_sqlite::bind::{at_entry, may_be_absent};
+use rowlock_sql_mysql_sqlite::catalog::{Index, KeyPart, Table};
+use rowlock_sql_mysql_sqlite::errors;
+use rowlock_sql_mysql_sqlite::exec::storage::{Access, Choice, SourcePlan};
+use rowlock_sql_mysql_sqlite::plan::expr::{Compare, Expr};
+use rowlock_sql_mysql_sqlite::plan::query::{
     From, HintKind, Join, KeyCondition, KeyOp, RangeEntry, RangeKind, SortBy, SortKey, Source,
 };
-use rowlock_loose::storage::{Access, Choice, SourcePlan};
-use rowlock_loose::types::{Affinity, DeclaredType};
+use rowlock_sql_mysql_sqlite::types::{Affinity, DeclaredType};
 
 /// Rows of a table that was never analysed.
 const ROWS: f64 = 1_048_576.0;
@@ -499,7 +499,7 @@ impl Look<'_> {
 /// Whether a condition compares as the index orders.
 fn same_order(index: &Index, key: usize, condition: &KeyCondition) -> bool {
     match condition.by {
-        rowlock_loose::expr::Comparison::Classes { collation, .. } => {
+        rowlock_sql_mysql_sqlite::plan::expr::Comparison::Classes { collation, .. } => {
             collation == index.keys[key].collation
         }
         _ => true,

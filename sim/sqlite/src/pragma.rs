@@ -5,13 +5,13 @@ use std::rc::Rc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Reply, Row, Value};
 
-use super::Sqlite;
-use super::log::Checkpoint;
-use super::session::{Lock, Need, QUIET_COUNT, Synchronous};
-use super::statement::Halt;
-use rowlock_loose::ast::{Control, Ident};
-use rowlock_loose::parse::Parsed;
-use rowlock_loose::table_function::TableFunction;
+use crate::Sqlite;
+use crate::session::{Lock, Need, QUIET_COUNT, Synchronous};
+use crate::statement::Halt;
+use crate::wal::Checkpoint;
+use rowlock_sql_mysql_sqlite::functions::table_function::TableFunction;
+use rowlock_sql_mysql_sqlite::parse::Parsed;
+use rowlock_sql_mysql_sqlite::parse::ast::{Control, Ident};
 
 /// A number that a connection keeps, and that decides nothing that others can see.
 struct Quiet {
@@ -29,7 +29,7 @@ const fn quiet(name: &'static str, default: i64, answers: bool) -> Quiet {
     }
 }
 
-/// Those numbers, by their place in [`Settings::quiet`](super::session::Settings).
+/// Those numbers, by their place in [`Settings::quiet`](crate::session::Settings).
 const QUIET: [Quiet; QUIET_COUNT] = [
     quiet("cache_size", -2_000, false),
     quiet("mmap_size", 0, true),
@@ -287,7 +287,7 @@ impl Sqlite {
         self.note_shared(session);
         let reads = self.session(session).lock != Lock::None;
         if !reads && !self.in_the_way(session, Need::Read).is_empty() {
-            return Err(self.refused(session, super::lock::Refused::Busy, true, Need::Read));
+            return Err(self.refused(session, crate::lock::Refused::Busy, true, Need::Read));
         }
         Ok(())
     }

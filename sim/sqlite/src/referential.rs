@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use rowlock_model::{Dialect, Row, Value};
 
-use super::exec::{Exec, Referring};
-use super::foreign_key;
-use rowlock_loose::catalog::{ConflictAction, ForeignKey, Reference, Table};
-use rowlock_loose::errors;
-use rowlock_loose::eval::{Frame, eval};
-use rowlock_loose::run::Executor;
-use rowlock_loose::storage::{NewRow, Stop, Storage};
-use rowlock_loose::store::store;
+use crate::exec::{Exec, Referring};
+use crate::foreign_key;
+use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, ForeignKey, Reference, Table};
+use rowlock_sql_mysql_sqlite::errors;
+use rowlock_sql_mysql_sqlite::exec::Executor;
+use rowlock_sql_mysql_sqlite::exec::assign::store;
+use rowlock_sql_mysql_sqlite::exec::eval::{Frame, eval};
+use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, Storage};
 
 impl Exec<'_> {
     /// Foreign keys that refer to a table, each with its child and the parent's columns.

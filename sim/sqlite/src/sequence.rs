@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use rowlock_model::{Row, Value};
 
-use super::exec::Exec;
-use super::image::SchemaEntry;
-use rowlock_loose::catalog::{Table, TableId};
-use rowlock_loose::plan::Ddl;
-use rowlock_loose::storage::Stop;
-use rowlock_loose::value::as_int_cut;
+use crate::exec::Exec;
+use crate::image::SchemaEntry;
+use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::plan::Ddl;
+use rowlock_sql_mysql_sqlite::value::as_int_cut;
 
 /// The table.
 pub(super) const NAME: &str = "sqlite_sequence";

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Reply, TransactionStatus};
 
-use super::image::{Image, Temporary};
-use super::log::Checkpoint;
+use crate::image::{Image, Temporary};
+use crate::wal::Checkpoint;
 use rowlock_engine::database::Request;
 use rowlock_engine::world::Digest;
 

@@ -6,22 +6,22 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Reply, Value};
 
-use super::ddl::settled;
-use super::exec::Exec;
-use super::foreign_key::{self, Which};
-use super::image::{Schema, is_temporary};
-use super::session::{Lock, Need};
-use super::tracing::Tracing;
-use super::{Planned, Sqlite};
+use crate::ddl::settled;
+use crate::exec::Exec;
+use crate::foreign_key::{self, Which};
+use crate::image::{Schema, is_temporary};
+use crate::session::{Lock, Need};
+use crate::tracing::Tracing;
+use crate::{Planned, Sqlite};
 use rowlock_engine::trace::Trace;
-use rowlock_loose::ast::{Control, Statement};
-use rowlock_loose::catalog::ConflictAction;
-use rowlock_loose::errors;
-use rowlock_loose::parse::Parsed;
-use rowlock_loose::plan::{Ddl, Plan, PlanKind, TableUse};
-use rowlock_loose::run::{Executor, Outcome};
-use rowlock_loose::storage::Stop;
-use rowlock_loose::types::DeclaredType;
+use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
+use rowlock_sql_mysql_sqlite::errors;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::exec::{Executor, Outcome};
+use rowlock_sql_mysql_sqlite::parse::Parsed;
+use rowlock_sql_mysql_sqlite::parse::ast::{Control, Statement};
+use rowlock_sql_mysql_sqlite::plan::{Ddl, Plan, PlanKind, TableUse};
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 /// Why a statement did not give its reply.
 #[derive(Debug)]
@@ -151,7 +151,11 @@ impl Sqlite {
         let image = state.image(&committed);
         if !state.temporary.is_empty() {
             let seen = image.clone().with(&state.temporary);
-            return Ok(Rc::new(rowlock_loose::lower(parsed, &seen, &[])?));
+            return Ok(Rc::new(rowlock_sql_mysql_sqlite::lower(
+                parsed,
+                &seen,
+                &[],
+            )?));
         }
         let key = Rc::as_ptr(parsed) as usize;
         if let Some(known) = self.plans.get(&key)
@@ -160,7 +164,7 @@ impl Sqlite {
             return Ok(Rc::clone(&known.plan));
         }
         let schema = Rc::clone(&image.schema);
-        let plan = Rc::new(rowlock_loose::lower(parsed, image, &[])?);
+        let plan = Rc::new(rowlock_sql_mysql_sqlite::lower(parsed, image, &[])?);
         let planned = Planned {
             _statement: Rc::clone(parsed),
             schema,

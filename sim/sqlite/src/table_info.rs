@@ -2,12 +2,12 @@
 
 use rowlock_model::{Dialect, Row, Value};
 
-use super::image::Schema;
-use rowlock_loose::ast::{ColumnOption, Statement};
-use rowlock_loose::catalog::{Index, Reference, Table};
-use rowlock_loose::parse::parse;
-use rowlock_loose::table_function::TableFunction;
-use rowlock_loose::types::DeclaredType;
+use crate::image::Schema;
+use rowlock_sql_mysql_sqlite::catalog::{Index, Reference, Table};
+use rowlock_sql_mysql_sqlite::functions::table_function::TableFunction;
+use rowlock_sql_mysql_sqlite::parse::ast::{ColumnOption, Statement};
+use rowlock_sql_mysql_sqlite::parse::parse;
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 const STANDARD: [&str; 6] = ["ANY", "BLOB", "INT", "INTEGER", "REAL", "TEXT"];
 
@@ -75,7 +75,7 @@ fn columns(schema: &Schema, table: &Table) -> Vec<Row> {
 
 /// The defaults of columns as they were written.
 fn defaults(schema: &Schema, table: &Table) -> Vec<(String, String)> {
-    let is_own = |e: &&super::image::SchemaEntry| {
+    let is_own = |e: &&crate::image::SchemaEntry| {
         e.kind == "table" && e.name.eq_ignore_ascii_case(&table.name)
     };
     let Some(text) = schema
@@ -125,7 +125,7 @@ fn indexes(table: &Table) -> Vec<Row> {
 }
 
 fn keys(table: &Table, index: &Index) -> Vec<Row> {
-    let row = |(seq, key): (usize, &rowlock_loose::catalog::IndexKey)| {
+    let row = |(seq, key): (usize, &rowlock_sql_mysql_sqlite::catalog::IndexKey)| {
         let column = key.column();
         let name = column.map_or(Value::Null, |c| Value::Text(table.columns[c].name.clone()));
         // An expression is column -2.

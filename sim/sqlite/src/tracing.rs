@@ -3,8 +3,8 @@
 use rowlock_model::Row;
 
 use rowlock_engine::trace::{Condition, Search, Sees, Trace};
-use rowlock_loose::catalog::Table;
-use rowlock_loose::storage::StoredRow;
+use rowlock_sql_mysql_sqlite::catalog::Table;
+use rowlock_sql_mysql_sqlite::exec::storage::StoredRow;
 
 /// What a statement reads and writes, as far as it has come.
 #[derive(Debug)]

@@ -5,15 +5,15 @@ use std::rc::Rc;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
-use super::Sqlite;
-use super::foreign_key;
-use super::lock::Refused;
-use super::log::Log;
-use super::session::{Lock, Need, Savepoint};
-use super::statement::Halt;
+use crate::Sqlite;
+use crate::foreign_key;
+use crate::lock::Refused;
+use crate::session::{Lock, Need, Savepoint};
+use crate::statement::Halt;
+use crate::wal::Log;
 use rowlock_engine::trace::Trace;
-use rowlock_loose::ast::BeginKind;
-use rowlock_loose::errors;
+use rowlock_sql_mysql_sqlite::errors;
+use rowlock_sql_mysql_sqlite::parse::ast::BeginKind;
 
 fn error(message: &str) -> Halt {
     Halt::error(errors::sqlite(1, message))

@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use rowlock_model::{Dialect, Row, Value};
 
-use super::exec::Exec;
-use rowlock_loose::catalog::{ConflictAction, Table};
-use rowlock_loose::lower_in_trigger;
-use rowlock_loose::parse::Parsed;
-use rowlock_loose::plan::{Plan, PlanKind};
-use rowlock_loose::run::{Executor, Outcome};
-use rowlock_loose::storage::{NewRow, Stop, StoredRow};
-use rowlock_loose::trigger::{Event, Time, Trigger};
-use rowlock_loose::value::truth;
+use crate::exec::Exec;
+use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
+use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, StoredRow};
+use rowlock_sql_mysql_sqlite::exec::{Executor, Outcome};
+use rowlock_sql_mysql_sqlite::lower_in_trigger;
+use rowlock_sql_mysql_sqlite::parse::Parsed;
+use rowlock_sql_mysql_sqlite::plan::trigger::{Event, Time, Trigger};
+use rowlock_sql_mysql_sqlite::plan::{Plan, PlanKind};
+use rowlock_sql_mysql_sqlite::value::truth;
 
 /// What happens to a row.
 pub(super) struct Firing<'r> {
@@ -102,7 +102,10 @@ impl Exec<'_> {
         }
         for part in &trigger.body {
             let outcome = self.run_part(table, part, or)?;
-            if !matches!(part.tree, rowlock_loose::ast::Statement::Query(_)) {
+            if !matches!(
+                part.tree,
+                rowlock_sql_mysql_sqlite::parse::ast::Statement::Query(_)
+            ) {
                 let changed = i64::try_from(outcome.changed).unwrap_or(i64::MAX);
                 self.counts.changes = changed;
                 self.counts.total_changes += changed;

@@ -7,11 +7,11 @@
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Reply, Row, Value};
 
-use super::Sqlite;
-use super::image::Image;
-use super::session::{Lock, Need};
-use super::statement::Halt;
-use rowlock_loose::errors;
+use crate::Sqlite;
+use crate::image::Image;
+use crate::session::{Lock, Need};
+use crate::statement::Halt;
+use rowlock_sql_mysql_sqlite::errors;
 
 /// What fits into a page besides its header, in bytes of values.
 const PAGE_FILL: usize = 3_500;

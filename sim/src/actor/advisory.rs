@@ -10,19 +10,19 @@
 //! | `rounds` | 1 | claims of the process; 0: until one finds nothing |
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
 //! | `except` | | promises that are not watched |
-//! | `mutation` | | a deliberate mistake, see [`rowlock_model::claim::Mutation`] |
+//! | `mutation` | | a deliberate mistake, see [`rowlock_claims::claim::Mutation`] |
 //!
 //! Its steps are `choose`, `lock`, `take`, then `ack` or what it settles with, and `unlock`.
 
-use rowlock_model::Session;
-use rowlock_model::claim::{
+use rowlock_claims::claim::{
     Advisory, AdvisoryOptions, ClaimError, Pool, Settlement, Table, advisory_round,
 };
+use rowlock_model::Session;
 
 use super::ActorError;
 use super::lease::after;
 use super::params::Params;
-use crate::explore::{Control, ProcessSpec, Worker};
+use rowlock_explorer::{Control, ProcessSpec, Worker};
 
 /// What an actor of this kind was told.
 #[derive(Clone)]
@@ -36,9 +36,9 @@ struct Config {
 /// The settings, without what a process makes for itself.
 #[derive(Clone, Copy)]
 struct Options {
-    clock: rowlock_model::claim::Clock,
+    clock: rowlock_claims::claim::Clock,
     without_probe: bool,
-    mutation: Option<rowlock_model::claim::Mutation>,
+    mutation: Option<rowlock_claims::claim::Mutation>,
 }
 
 pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpec, ActorError> {

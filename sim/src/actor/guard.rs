@@ -8,20 +8,20 @@
 //! | `write` | `"UPDATE object SET writer = $1 WHERE id = 1"` | a write; `$1` is the process |
 //! | `stray` | | a statement that somebody else sends on the guard's connection, after the first write |
 //! | `except` | | promises that are not watched |
-//! | `mutation` | | a deliberate mistake, see [`rowlock_model::guard::Mutation`] |
+//! | `mutation` | | a deliberate mistake, see [`rowlock_claims::guard::Mutation`] |
 //!
 //! Needs two sessions: the first one is the guard's, the second one the destination's. Its steps are
 //! `deadline`, `lock`, `prove`, `write`, `unlock`, and `stray`.
 
 use std::sync::Arc;
 
-use rowlock_model::guard::{Deadline, Guard, GuardError, GuardOptions, Mutation, Ownership};
+use rowlock_claims::guard::{Deadline, Guard, GuardError, GuardOptions, Mutation, Ownership};
 use rowlock_model::{Batch, DbError, Dialect, Host, Reply, Session, Value};
 
 use super::ActorError;
 use super::params::{Params, wrong};
-use crate::explore::{ProcessSpec, Worker};
-use crate::host::{SimHost, SimSession};
+use rowlock_explorer::runtime::{SimHost, SimSession};
+use rowlock_explorer::{ProcessSpec, Worker};
 
 /// What an actor of this kind was told.
 #[derive(Clone)]

@@ -12,14 +12,14 @@
 //! | `rounds` | 1 | claims of the process; 0: until one finds nothing |
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
 //! | `except` | | promises that are not watched: `"one live holder, settled once"` |
-//! | `mutation` | | a deliberate mistake, see [`rowlock_model::claim::Mutation`] |
+//! | `mutation` | | a deliberate mistake, see [`rowlock_claims::claim::Mutation`] |
 //!
 //! Its steps are `poll` (nothing yet), `claim`, then `ack` or what it settles with, and those of the
 //! library's tasks: `extend`, `release`.
 
 use std::time::Duration;
 
-use rowlock_model::claim::{
+use rowlock_claims::claim::{
     ClaimError, Lease, LeaseLength, LeaseOptions, Next, Pool, Round, Settlement, Table, TokenRule,
     lease_round,
 };
@@ -27,7 +27,7 @@ use rowlock_model::{Host, Session};
 
 use super::ActorError;
 use super::params::Params;
-use crate::explore::{Control, ProcessSpec, Worker};
+use rowlock_explorer::{Control, ProcessSpec, Worker};
 
 /// What an actor of this kind was told.
 #[derive(Clone)]

@@ -26,13 +26,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::Value;
-use rowlock_model::claim::promise;
-use rowlock_model::guard::promise as guarded;
-use rowlock_model::paths::promise as written;
+use rowlock_model::invariants::claim;
+use rowlock_model::invariants::guard as guarded;
+use rowlock_model::invariants::write_path as written;
 
-use crate::database::Database;
-use crate::explore::{Explorer, ProcessSpec};
 use params::Params;
+use rowlock_explorer::{Explorer, ProcessSpec};
 
 /// The names of all actors.
 pub const NAMES: [&str; 6] = [
@@ -88,10 +87,10 @@ pub fn process(
 /// those that a process takes back with `except = "one live holder"`, because something else in the
 /// case breaks them.
 #[must_use]
-pub fn watch<'a, D: Database>(
-    mut explorer: Explorer<D>,
+pub fn watch<'a>(
+    mut explorer: Explorer,
     actors: impl IntoIterator<Item = (&'a str, &'a BTreeMap<Arc<str>, Value>)>,
-) -> Explorer<D> {
+) -> Explorer {
     // In the advisory form as in the lease form each claim counts.
     let (mut lease, mut row_lock, mut guard, mut path) = (false, false, false, false);
     let mut transaction = false;
@@ -106,19 +105,19 @@ pub fn watch<'a, D: Database>(
         except.extend(names.unwrap_or_default().split(", "));
     }
     let watched = |promise| (lease || row_lock) && !except.contains(&promise);
-    if watched(promise::ONE_LIVE_HOLDER) {
+    if watched(claim::ONE_LIVE_HOLDER) {
         explorer = explorer.monitor(rules::OneLiveHolder);
     }
-    if watched(promise::ONLY_THE_HOLDER_SETTLES) {
+    if watched(claim::ONLY_THE_HOLDER_SETTLES) {
         explorer = explorer.monitor(rules::OnlyTheHolderSettles);
     }
-    if watched(promise::SETTLED_ONCE) {
+    if watched(claim::SETTLED_ONCE) {
         explorer = explorer.monitor(rules::SettledOnce);
     }
-    if watched(promise::ATTEMPTS_ARE_COUNTED) && lease {
+    if watched(claim::ATTEMPTS_ARE_COUNTED) && lease {
         explorer = explorer.monitor(rules::EveryClaimCounts);
     }
-    if watched(promise::ATTEMPTS_ARE_COUNTED) && row_lock {
+    if watched(claim::ATTEMPTS_ARE_COUNTED) && row_lock {
         explorer = explorer.monitor(rules::EveryRetryCounts);
     }
     if guard && !except.contains(&guarded::ONE_WRITER) {

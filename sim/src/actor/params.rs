@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_claims::claim::{Clock, FifoGuard, Mutation, Settlement, Table};
 use rowlock_model::Value;
-use rowlock_model::claim::{Clock, FifoGuard, Mutation, Settlement, Table, promise};
-use rowlock_model::guard::promise as guarded;
-use rowlock_model::paths::promise as written;
+use rowlock_model::invariants::claim;
+use rowlock_model::invariants::guard as guarded;
+use rowlock_model::invariants::write_path as written;
 
 use super::ActorError;
 
@@ -154,7 +155,7 @@ impl<'a> Params<'a> {
     /// Names of promises, with `, ` between them.
     pub(super) fn promises(&mut self, name: &'static str) -> Result<(), ActorError> {
         let text = self.text(name)?.unwrap_or_default();
-        let all = [&promise::ALL[..], &guarded::ALL, &written::ALL].concat();
+        let all = [&claim::ALL[..], &guarded::ALL, &written::ALL].concat();
         let known = |word: &str| word.is_empty() || all.contains(&word);
         match text.split(", ").all(known) {
             true => Ok(()),

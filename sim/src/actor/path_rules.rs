@@ -1,23 +1,22 @@
 //! The properties that the write paths promise to their callers, as monitors of what the actor tells.
 
 use rowlock_model::Value;
-use rowlock_model::paths::promise;
+use rowlock_model::invariants::write_path;
 
-use crate::database::Database;
-use crate::explore::{Explorer, Inspect, Monitor, Remark, Seen, What};
+use rowlock_explorer::{Explorer, Inspect, Monitor, Remark, Seen, What};
 
 /// Adds all of them but for `except`.
-pub(super) fn watch<D: Database>(mut explorer: Explorer<D>, except: &[&str]) -> Explorer<D> {
+pub(super) fn watch(mut explorer: Explorer, except: &[&str]) -> Explorer {
     let watched = |promise| !except.contains(&promise);
-    if watched(promise::A_LOST_RACE_IS_INVISIBLE) {
+    if watched(write_path::A_LOST_RACE_IS_INVISIBLE) {
         explorer = explorer.monitor(LostRaceIsInvisible);
     }
-    if watched(promise::ONE_CREATOR) {
+    if watched(write_path::ONE_CREATOR) {
         explorer = explorer.monitor(OneCreator);
     }
     for (name, note) in [
-        (promise::ACKNOWLEDGED_IS_STORED, "acknowledged"),
-        (promise::TOLD_IS_STORED, "told"),
+        (write_path::ACKNOWLEDGED_IS_STORED, "acknowledged"),
+        (write_path::TOLD_IS_STORED, "told"),
     ] {
         if watched(name) {
             explorer = explorer.monitor(IsStored { name, note });
@@ -41,7 +40,7 @@ impl Monitor for LostRaceIsInvisible {
     type State = ();
 
     fn name(&self) -> &str {
-        promise::A_LOST_RACE_IS_INVISIBLE
+        write_path::A_LOST_RACE_IS_INVISIBLE
     }
 
     fn start(&self) {}
@@ -71,7 +70,7 @@ impl Monitor for OneCreator {
     type State = Vec<Value>;
 
     fn name(&self) -> &str {
-        promise::ONE_CREATOR
+        write_path::ONE_CREATOR
     }
 
     fn start(&self) -> Vec<Value> {
@@ -148,7 +147,7 @@ impl Monitor for CommitIsStored {
     type State = ();
 
     fn name(&self) -> &str {
-        promise::TOLD_IS_STORED
+        write_path::TOLD_IS_STORED
     }
 
     fn start(&self) {}

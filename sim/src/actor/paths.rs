@@ -1,4 +1,4 @@
-//! The actor `write-path`: transactions below SERIALIZABLE, see [`rowlock_model::paths`].
+//! The actor `write-path`: transactions below SERIALIZABLE, see [`rowlock_lnd`].
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |
@@ -19,19 +19,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::claim::Pool;
-use rowlock_model::paths::bucket::{BucketError, CreateBucket, Creation};
-use rowlock_model::paths::cache::CacheRule;
-use rowlock_model::paths::graph::{Edge, Graph};
-use rowlock_model::paths::link_node::{CloseChannel, OpenChannel};
-use rowlock_model::paths::tower::{Ack, MutexOrder, Tower, TowerRules};
-use rowlock_model::paths::{Store, Touch};
-use rowlock_model::retry::{RetryPolicy, TransactionError};
+use rowlock_claims::claim::Pool;
+use rowlock_claims::retry::{RetryPolicy, TransactionError};
+use rowlock_lnd::bucket::{BucketError, CreateBucket, Creation};
+use rowlock_lnd::cache::CacheRule;
+use rowlock_lnd::graph::{Edge, Graph};
+use rowlock_lnd::link_node::{CloseChannel, OpenChannel};
+use rowlock_lnd::tower::{Ack, MutexOrder, Tower, TowerRules};
+use rowlock_lnd::{Store, Touch};
 use rowlock_model::{Host, Task as _, Value};
 
 use super::ActorError;
 use super::params::{Params, wrong};
-use crate::explore::{ProcessSpec, Worker};
+use rowlock_explorer::{ProcessSpec, Worker};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Deed {

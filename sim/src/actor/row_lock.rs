@@ -11,9 +11,9 @@
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
 //! | `undo` | `false` | undo what the handler wrote unless it acknowledges |
 //! | `except` | | promises that are not watched: `"one live holder, settled once"` |
-//! | `mutation` | | a deliberate mistake, see [`rowlock_model::claim::Mutation`] |
+//! | `mutation` | | a deliberate mistake, see [`rowlock_claims::claim::Mutation`] |
 
-use rowlock_model::claim::{
+use rowlock_claims::claim::{
     ClaimError, Pool, RowLock, RowLockOptions, Settlement, Table, Transaction, row_lock_round,
 };
 use rowlock_model::{Isolation, Session};
@@ -21,7 +21,7 @@ use rowlock_model::{Isolation, Session};
 use super::ActorError;
 use super::lease::after;
 use super::params::Params;
-use crate::explore::{Control, ProcessSpec, Worker};
+use rowlock_explorer::{Control, ProcessSpec, Worker};
 
 /// What an actor of this kind was told.
 #[derive(Clone)]

@@ -1,15 +1,15 @@
 //! The properties that the claim forms promise, as monitors of what the library tells.
 //!
 //! The library tells its host what it holds (`claimed`, `extended`, `settled`, `lost`, `left`; see
-//! [`rowlock_model::claim`]); these monitors follow that. A process that crashes holds nothing any
+//! [`rowlock_claims::claim`]); these monitors follow that. A process that crashes holds nothing any
 //! more. The rows of a claim are known by their ids, so one table a scenario.
 
 use rowlock_model::Value;
-use rowlock_model::claim::promise;
-use rowlock_model::guard::promise as guarded;
+use rowlock_model::invariants::claim;
+use rowlock_model::invariants::guard as guarded;
 use rowlock_model::schedule::{Choice, ProcessId};
 
-use crate::explore::{Inspect, Monitor, Remark, Seen, What};
+use rowlock_explorer::{Inspect, Monitor, Remark, Seen, What};
 
 /// A note of the library by a process.
 struct Told<'a> {
@@ -59,7 +59,7 @@ impl Monitor for OneLiveHolder {
     type State = Vec<Hold>;
 
     fn name(&self) -> &str {
-        promise::ONE_LIVE_HOLDER
+        claim::ONE_LIVE_HOLDER
     }
 
     fn start(&self) -> Vec<Hold> {
@@ -120,7 +120,7 @@ impl Monitor for OnlyTheHolderSettles {
     type State = Vec<(Value, ProcessId)>;
 
     fn name(&self) -> &str {
-        promise::ONLY_THE_HOLDER_SETTLES
+        claim::ONLY_THE_HOLDER_SETTLES
     }
 
     fn start(&self) -> Self::State {
@@ -159,7 +159,7 @@ impl Monitor for SettledOnce {
     type State = Vec<Value>;
 
     fn name(&self) -> &str {
-        promise::SETTLED_ONCE
+        claim::SETTLED_ONCE
     }
 
     fn start(&self) -> Vec<Value> {
@@ -235,7 +235,7 @@ impl Monitor for EveryClaimCounts {
     type State = Deliveries;
 
     fn name(&self) -> &str {
-        promise::ATTEMPTS_ARE_COUNTED
+        claim::ATTEMPTS_ARE_COUNTED
     }
 
     fn start(&self) -> Deliveries {
@@ -261,7 +261,7 @@ impl Monitor for EveryRetryCounts {
     type State = Deliveries;
 
     fn name(&self) -> &str {
-        promise::ATTEMPTS_ARE_COUNTED
+        claim::ATTEMPTS_ARE_COUNTED
     }
 
     fn start(&self) -> Deliveries {

@@ -7,7 +7,7 @@ use rowlock_model::Value;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 
 use super::rules::{EveryClaimCounts, OneLiveHolder, OnlyTheHolderSettles, SettledOnce};
-use crate::explore::{Inspect, Monitor, Remark, Seen, What};
+use rowlock_explorer::{Inspect, Monitor, Remark, Seen, What};
 
 fn error(actor: &str, params: &[(&str, Value)]) -> String {
     let params: BTreeMap<Arc<str>, Value> = params
@@ -53,7 +53,7 @@ fn parameters_are_checked() {
 /// These rules ask no database.
 fn see<M: Monitor>(monitor: &M, state: &mut M::State, seen: &Seen<'_>) -> Remark {
     let mut none = |sql: &str, _: &[Value]| panic!("asked: {sql}");
-    monitor.see(state, seen, &mut Inspect { run: &mut none })
+    monitor.see(state, seen, &mut Inspect::new(&mut none))
 }
 
 /// What process `process` tells, as a monitor sees it.

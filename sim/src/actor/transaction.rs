@@ -1,5 +1,5 @@
 //! The actor `transaction`: statements in a transaction of the library's retry loop, see
-//! [`rowlock_model::retry`].
+//! [`rowlock_claims::retry`].
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |
@@ -8,20 +8,20 @@
 //! | `attempts` | 10 | how often it is tried |
 //! | `stored` | | a query that finds a row once the transaction is stored |
 //! | `except` | | promises that are not watched |
-//! | `mutation` | | a deliberate mistake, see [`rowlock_model::retry::Mutation`] |
+//! | `mutation` | | a deliberate mistake, see [`rowlock_claims::retry::Mutation`] |
 //!
 //! There is no pause between attempts: who is faster is for the explorer to say.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::retry::{Mutation, RetryPolicy, Stop, Watched, Work, transaction};
+use rowlock_claims::retry::{Mutation, RetryPolicy, Stop, Watched, Work, transaction};
 use rowlock_model::{DbError, Host, Session, Value};
-use rowlock_scenarios::sqltext;
+use rowlock_scenarios::sql_text;
 
 use super::ActorError;
 use super::params::{Params, wrong};
-use crate::explore::{ProcessSpec, Worker};
+use rowlock_explorer::{ProcessSpec, Worker};
 
 /// What an actor of this kind was told.
 #[derive(Clone)]
@@ -66,7 +66,7 @@ impl<S: Session> Work<S> for Statements<'_> {
 
     async fn run(&mut self, session: &mut Watched<'_, S>) -> Result<(), Stop<()>> {
         let Config { sql, .. } = self.0;
-        for range in sqltext::statements(sql, session.dialect()) {
+        for range in sql_text::statements(sql, session.dialect()) {
             let result: Result<_, DbError> = session.exec(&sql[range], &[]).await;
             if !self.0.best_effort {
                 result?;

@@ -12,7 +12,7 @@ use rowlock_model::Notice;
 use rowlock_scenarios::spec::Seat;
 
 use super::SimBench;
-use crate::database::{Answer, Database, Mark};
+use rowlock_engine::database::{Answer, Backtrack, Mark};
 
 /// A message and its answer.
 #[derive(Clone, Debug)]
@@ -125,8 +125,8 @@ impl SimBench {
 #[cfg(test)]
 mod tests {
     use rowlock_scenarios::Source;
+    use rowlock_scenarios::harness::StageError;
     use rowlock_scenarios::spec::{Bench, Notification, Rest, Results, Spec, run};
-    use rowlock_scenarios::stage::StageError;
 
     use super::*;
 

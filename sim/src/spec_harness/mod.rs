@@ -3,19 +3,19 @@
 //! Time stands still while sessions can go on by themselves. It passes only in a patient wait, from
 //! one server timer to the next: deadlock checks, timeouts, sleeps.
 
-mod memory;
+mod cache;
 
 use std::collections::BTreeSet;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::value::civil;
 use rowlock_model::{Batch, DbError, ErrorClass, Isolation, Notice, Reply, Value};
+use rowlock_scenarios::harness::StageError;
 use rowlock_scenarios::spec::{Bench, Notification, Refusal, Rest, Results, Seat, Table};
-use rowlock_scenarios::stage::StageError;
 
-use self::memory::Memory;
-use crate::database::{Answer, Database, Internal, Progress, Request};
-use crate::engine::postgres::{DeadlockTimer, Message, Postgres, pid};
+use self::cache::Memory;
+use rowlock_engine::database::{Answer, Database, Internal, Progress, Request};
+use rowlock_postgres::{DeadlockTimer, Message, Postgres, pid};
 
 /// A connection.
 #[derive(Clone, Debug)]

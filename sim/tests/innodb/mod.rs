@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
+use rowlock_engine::database::{Answer, Database, Internal, Progress, Request};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Reply, Value};
-use rowlock_sim::database::{Answer, Database, Internal, Progress, Request};
-use rowlock_sim::engine::innodb::InnoDb;
-use rowlock_sim::engine::innodb::flavour::Flavour;
+use rowlock_mysql::InnoDb;
+use rowlock_mysql::flavor::Flavour;
 
 /// A server on which an outcome was observed: `mysql-9.7@rr`, `mariadb-10.11@rc+si`.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@
 use proptest::strategy::Strategy;
 use proptest::test_runner::TestRng;
 
-use rowlock_sim::toy::Mutant;
+use rowlock_explorer::toy::Mutant;
 
 use super::{Subject, check, programs, quick, runs};
 use super::{rng, rng_of_innodb, rng_of_sqlite, rng_of_the_long_tests};

@@ -3,9 +3,9 @@
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, TestRng, TestRunner};
+use rowlock_explorer::{Broken, Explorer, ProcessSpec, Worker};
 use rowlock_model::{Isolation, Session as _};
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::explore::{Broken, Explorer, ProcessSpec, Worker};
+use rowlock_postgres::Postgres;
 
 use super::{Subject, check, programs, quick};
 use super::{rng, rng_of_innodb, rng_of_sqlite, rng_of_the_long_tests};

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use proptest::sample::select;
+use rowlock_engine::database::Engine;
+use rowlock_explorer::{Explorer, Reductions, Worker};
 use rowlock_model::{Dialect, Guarantee, Isolation, Session as _};
-use rowlock_sim::database::Database;
-use rowlock_sim::explore::{Explorer, Reductions, Worker};
 
 use super::{LIMIT, check, on_server, quick, rng, rng_of_the_long_tests};
 
@@ -104,7 +104,7 @@ fn programs() -> impl Strategy<Value = Program> {
 }
 
 /// What is violated. A run ends at its first cycle, so only those without one are asked for a serial order.
-fn violated<D: Database>(
+fn violated<D: Engine + Clone>(
     db: D,
     program: &Program,
     reductions: Reductions,

@@ -7,9 +7,9 @@ use std::rc::Rc;
 
 use proptest::prelude::*;
 use proptest::sample::select;
+use rowlock_engine::database::Engine;
+use rowlock_explorer::{Explorer, Reductions, Worker};
 use rowlock_model::{Dialect, Session as _};
-use rowlock_sim::database::Database;
-use rowlock_sim::explore::{Explorer, Reductions, Worker};
 
 use super::{check, on_server, quick, rng, rng_of_the_long_tests};
 
@@ -143,7 +143,7 @@ fn programs(dialect: Dialect) -> impl Strategy<Value = Program> {
 }
 
 /// Everything that a session may have been answered so far; without reductions, of every interleaving by itself.
-fn answers<D: Database>(
+fn answers<D: Engine + Clone>(
     mut db: D,
     program: &Program,
     reductions: Option<Reductions>,

@@ -5,12 +5,26 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Dialect, Isolation, Reply, Session as _, Value};
-use rowlock_sim::database::{
+use rowlock_engine::database::Audit;
+use rowlock_engine::database::Backtrack;
+use rowlock_engine::database::Configure;
+use rowlock_engine::database::Matters;
+use rowlock_engine::database::Memory;
+use rowlock_engine::database::Pause;
+use rowlock_engine::database::Reduce;
+use rowlock_engine::database::Renaming;
+use rowlock_engine::database::Submitted;
+use rowlock_engine::database::query_committed;
+use rowlock_engine::database::{
     Answer, Database, Footprint, Internal, Mark, Progress, Request, StatementId, Wait,
 };
-use rowlock_sim::explore::{Control, Explorer, ProcessSpec, Worker};
+use rowlock_engine::trace::Chance;
+use rowlock_engine::trace::Tracer;
+use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
+use rowlock_model::Row;
+use rowlock_model::schedule::Granularity;
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{DbError, Dialect, Isolation, Reply, Session as _, Value};
 
 /// How many registers there are.
 const REGISTERS: usize = 3;
@@ -55,8 +69,12 @@ impl Database for Registers {
         SessionId(self.sessions - 1)
     }
 
-    fn footprints_are_shown(&self) -> bool {
-        true
+    fn name_client(&mut self, _session: SessionId, _name: &str) {}
+
+    fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
+        let session = self.connect(isolation);
+        self.name_client(session, name);
+        session
     }
 
     fn prepare(&mut self, sql: &str) -> StatementId {
@@ -100,6 +118,14 @@ impl Database for Registers {
         Vec::new()
     }
 
+    fn pauses(&self) -> Vec<Pause> {
+        Vec::new()
+    }
+
+    fn info(&self, _session: SessionId) -> Option<String> {
+        None
+    }
+
     fn now_micros(&self) -> i64 {
         0
     }
@@ -108,10 +134,82 @@ impl Database for Registers {
 
     fn deadlines(&self, _: &mut Vec<i64>) {}
 
-    fn committed_version(&self) -> u64 {
+    fn has_timeouts(&self, _session: SessionId) -> bool {
+        true
+    }
+}
+
+impl Configure for Registers {
+    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+        match size {
+            0 => Ok(()),
+            _ => Err(DbError::unsupported(
+                format!("a pooler in front of {}", self.dialect()),
+                None,
+            )),
+        }
+    }
+
+    fn pool_size(&self) -> u8 {
         0
     }
 
+    fn count_found_rows(&mut self, _found_rows: bool) {}
+
+    fn counts_found_rows(&self) -> bool {
+        false
+    }
+
+    fn keep_views(&mut self) {}
+
+    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
+        match granularity {
+            Granularity::Statement => Ok(()),
+            Granularity::Row => Err(DbError::unsupported(
+                format!("row granularity on {}", self.dialect()),
+                None,
+            )),
+        }
+    }
+}
+
+impl Audit for Registers {
+    fn has_transaction(&self, _session: SessionId) -> bool {
+        false
+    }
+
+    fn leftovers(&self, _session: SessionId) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn left_in_pool(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn tables(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn tracer(&mut self) -> Option<&mut Tracer> {
+        None
+    }
+
+    fn repeat(&mut self, _session: SessionId, _chance: Chance) {}
+
+    fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        query_committed(self, query, args)
+    }
+
+    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        self.query(query, args)
+    }
+
+    fn committed_version(&self) -> u64 {
+        0
+    }
+}
+
+impl Backtrack for Registers {
     fn mark(&self) -> Mark {
         Mark(self.undo.len())
     }
@@ -127,6 +225,26 @@ impl Database for Registers {
         bits.map(|(at, bit)| u128::from(*bit) << at).sum()
     }
 
+    fn parts(&self) -> Vec<(u128, String)> {
+        Vec::new()
+    }
+
+    fn object_kind(&self, name: u64) -> String {
+        format!("the object {name:#x}")
+    }
+
+    fn numbering(&self) -> u64 {
+        0
+    }
+
+    fn rules_version(&self) -> u64 {
+        0
+    }
+
+    fn fingerprint_rules(&self) -> u64 {
+        self.rules_version()
+    }
+
     fn begin_footprint(&mut self) {
         self.footprint = Footprint::default();
     }
@@ -135,6 +253,64 @@ impl Database for Registers {
 
     fn footprint(&self) -> Footprint {
         self.footprint.clone()
+    }
+
+    fn footprint_into(&self, footprint: &mut Footprint) {
+        *footprint = self.footprint();
+    }
+}
+
+impl Reduce for Registers {
+    fn footprints_are_shown(&self) -> bool {
+        true
+    }
+
+    fn set_row_order(&mut self, _order: Matters) {}
+
+    fn row_order(&self) -> Matters {
+        Matters::Always
+    }
+
+    fn set_clock(&mut self, _clock: Matters) {}
+
+    fn clock(&self) -> Matters {
+        Matters::Always
+    }
+
+    fn show_clock(&mut self) {}
+
+    fn hides_clock(&self) -> bool {
+        false
+    }
+
+    fn fingerprint_renamed(&mut self, _renaming: &Renaming) -> Option<u128> {
+        None
+    }
+
+    fn session_colour(&mut self, _session: SessionId, _alone: &Renaming) -> u128 {
+        0
+    }
+
+    fn shows_sessions(&self) -> bool {
+        true
+    }
+
+    fn is_memoizable(&self) -> bool {
+        false
+    }
+
+    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
+
+    fn remembered(&self) -> (u64, u64) {
+        (0, 0)
+    }
+
+    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
+        Submitted::Other(self.submit(session, request))
+    }
+
+    fn known_answer(&self, number: u32) -> Answer {
+        unreachable!("this server numbers no answers, but {number} is asked for")
     }
 }
 
@@ -205,7 +381,7 @@ impl Program {
     }
 
     /// The exploration of it.
-    pub(crate) fn explorer(&self) -> Explorer<Registers> {
+    pub(crate) fn explorer(&self) -> Explorer {
         let explorer = Explorer::new(Registers::default());
         let processes = self.0.iter().enumerate();
         processes.fold(

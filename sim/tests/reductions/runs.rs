@@ -3,18 +3,18 @@
 
 use std::ops::Range;
 
+use rowlock_engine::database::{Answer, Engine};
+use rowlock_explorer::toy::{Mutant, Toy};
+use rowlock_explorer::{
+    Broken, Explorer, Inspect, Monitor, ProcessSpec, Reductions, Remark, Seen, What, Worker,
+};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Host as _, Isolation, Session as _, Task as _, Value};
-use rowlock_sim::database::{Answer, Database};
-use rowlock_sim::engine::innodb::InnoDb;
-use rowlock_sim::engine::innodb::flavour::Flavour;
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::engine::sqlite::Sqlite;
-use rowlock_sim::explore::{
-    Broken, Explorer, Inspect, Monitor, ProcessSpec, Reductions, Remark, Seen, What, Worker,
-};
-use rowlock_sim::toy::{Mutant, Toy};
+use rowlock_mysql::InnoDb;
+use rowlock_mysql::flavor::Flavour;
+use rowlock_postgres::Postgres;
+use rowlock_sqlite::Sqlite;
 
 use super::compare_exactly;
 
@@ -36,14 +36,14 @@ fn sends(name: &str, statements: &'static [&'static str]) -> ProcessSpec {
 }
 
 /// What the runs lose of the ends of all states, if anything, in some of many orders.
-fn lost<D: Database>(explorer: impl Fn() -> Explorer<D>, broken: Broken) -> Option<String> {
+fn lost(explorer: impl Fn() -> Explorer, broken: Broken) -> Option<String> {
     lost_in(0..ORDERS, explorer, broken)
 }
 
 /// The same in these orders.
-fn lost_in<D: Database>(
+fn lost_in(
     mut orders: Range<u64>,
-    explorer: impl Fn() -> Explorer<D>,
+    explorer: impl Fn() -> Explorer,
     broken: Broken,
 ) -> Option<String> {
     let states = explorer().reductions(Reductions::NONE).survey();
@@ -158,7 +158,7 @@ impl Monitor for DoneInTime {
 }
 
 /// A session that ends while its job runs, and another one that says that the job is done.
-pub(crate) fn lease(mutant: Mutant) -> Explorer<Toy> {
+pub(crate) fn lease(mutant: Mutant) -> Explorer {
     let runs = |mut worker: Worker| async move {
         let mut session = worker.session();
         for text in ["claim", "update $1", "commit"] {
@@ -224,7 +224,7 @@ fn a_session_goes_on_before_or_after_what_its_process_asks_on_another_one() {
 
 /// Two transactions that meet in the other order, while two kinds of faults may hit them. They go on after any
 /// error, also on a session that is gone.
-fn faults<D: Database>(database: impl Fn() -> D) {
+fn faults<D: Engine + Clone>(database: impl Fn() -> D) {
     let up = &[
         "BEGIN",
         "UPDATE t SET v = v + 1 WHERE id = 1",

@@ -4,10 +4,10 @@
 use proptest::prelude::*;
 use proptest::test_runner::TestRng;
 use rowlock_engine::pooler::Pooler;
+use rowlock_explorer::Explorer;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::explore::Explorer;
+use rowlock_postgres::Postgres;
 
 use super::programs::{self, Program, script};
 use super::{Subject, agree, check, commute, confuse, quick, rng, rng_of_the_long_tests};
@@ -16,12 +16,10 @@ use super::{Subject, agree, check, commute, confuse, quick, rng, rng_of_the_long
 struct ByRow<S>(S);
 
 impl<S: Subject> Subject for ByRow<S> {
-    type Database = S::Database;
-
     const COUNTS_STATES: bool = S::COUNTS_STATES;
     const ENUMERATION_MAX: u64 = S::ENUMERATION_MAX;
 
-    fn explorer(&self) -> Explorer<S::Database> {
+    fn explorer(&self) -> Explorer {
         self.0.explorer().granularity(Granularity::Row)
     }
 }
@@ -36,11 +34,9 @@ struct Connected {
 }
 
 impl Subject for Connected {
-    type Database = Pooler<Postgres>;
-
     const COUNTS_STATES: bool = false;
 
-    fn explorer(&self) -> Explorer<Pooler<Postgres>> {
+    fn explorer(&self) -> Explorer {
         let explorer = script::explorer(
             Pooler::new(Postgres::default(), self.pool),
             self.bounds.clone(),

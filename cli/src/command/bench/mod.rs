@@ -7,7 +7,7 @@ mod work;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use rowlock_model::Dialect;
+use rowlock::internals::model::Dialect;
 
 use crate::args::{BenchClaims, BenchFormat};
 use crate::exit::{Exit, Failure};
@@ -52,7 +52,7 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> {
     let mut handlers = Vec::new();
     for text in &args.handler {
-        let pause = rowlock_scenarios::scenario::duration(text);
+        let pause = rowlock::internals::scenarios::scenario::duration(text);
         handlers.push(pause.map_err(|why| Failure::Usage(format!("--handler {text}: {why}")))?);
     }
     let counts = [args.rows, args.repeat];

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rowlock_model::{Dialect, Host, Reply, Session, Value};
-use rowlock_real::server::{Flavour, MySqlServer, PostgresServer};
-use rowlock_real::{RealHost, RealSession, SqliteTarget};
+use rowlock::internals::model::{Dialect, Host, Reply, Session, Value};
+use rowlock::internals::real::server::{Flavour, MySqlServer, PostgresServer};
+use rowlock::internals::real::{RealHost, RealSession, SqliteTarget};
 
 /// Rows that one INSERT makes.
 const CHUNK: u32 = 500;

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use rowlock_model::claim::{
+use rowlock::internals::claims::claim::{
     Advisory, AdvisoryOptions, ClaimError, KeyTable, Lease, LeaseOptions, Next, Pool, RowLock,
     RowLockOptions, Settlement, Table,
 };
-use rowlock_model::{Dialect, Session, Value};
-use rowlock_real::{RealHost, RealSession};
+use rowlock::internals::model::{Dialect, Session, Value};
+use rowlock::internals::real::{RealHost, RealSession};
 
 use super::place::{Place, connect, run};
 

@@ -27,7 +27,7 @@ use super::text::{Statement, Values};
 use super::token::Clock;
 use crate::retry::Begin;
 use crate::sync::Lock;
-use crate::{DbError, Dialect, ErrorClass, Host, Isolation, Reply, Session, Value};
+use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, Reply, Session, Value};
 
 /// How long the release of a dropped delivery may take before its connection is closed.
 const RELEASE: Duration = Duration::from_secs(5);
@@ -264,7 +264,7 @@ impl<H: Host> Advisory<H> {
                 return Err(ClaimError::Database(error));
             }
         };
-        let candidate = |row: &crate::Row| {
+        let candidate = |row: &rowlock_model::Row| {
             let key = row.get(1).and_then(Value::as_str);
             match (row.first(), key) {
                 (Some(id), Some(key)) => Ok((id.clone(), Arc::from(key))),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::table::DeclarationError;
 use super::version::Version;
-use crate::{DbError, Dialect, ErrorClass};
+use rowlock_model::{DbError, Dialect, ErrorClass};
 
 /// What was going on when the connection was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::lease::Shared;
 use super::pool::Pooled;
 use super::text::Values;
-use crate::{Dialect, ErrorClass, Host};
+use rowlock_model::{Dialect, ErrorClass, Host};
 
 /// Extends the leases of all deliveries that are held, every half lease, until it is aborted.
 ///

@@ -25,7 +25,7 @@ use super::text::{OfIds, Statement, Values};
 use super::token::{Clock, LeaseLength, Token, TokenRule};
 use crate::retry::Begin;
 use crate::sync::Lock;
-use crate::{DbError, Dialect, ErrorClass, Host, Isolation, Reply, Session, Task, Value};
+use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, Reply, Session, Task, Value};
 
 /// The settings of a lease queue.
 #[derive(Clone, Debug, Default)]
@@ -138,7 +138,7 @@ impl<H: Host> Lease<H> {
         });
         let keeper = (!shared.options.without_keeper).then(|| {
             let host = shared.pool.host().clone();
-            host.spawn(super::keeper::keep(Arc::clone(&shared)))
+            host.spawn(super::heartbeat::keep(Arc::clone(&shared)))
         });
         Ok(Lease { shared, keeper })
     }

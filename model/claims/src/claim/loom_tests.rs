@@ -7,8 +7,8 @@ use loom::thread;
 use super::keys::KeyTable;
 use super::slot::Slots;
 use super::token::Token;
-use crate::Value;
 use crate::sync::{Mutex as AsyncMutex, Semaphore};
+use rowlock_model::Value;
 
 fn token(expiry_micros: i64) -> Token {
     Token {

@@ -7,19 +7,18 @@
 //! | [`Advisory`] | a lock of a session on a key that the row names | the end of its connection |
 //!
 //! A [`Table`] says which columns there are; a form writes its statements for it once. All of it is
-//! generic over [`crate::Host`] and [`crate::Session`] and needs no runtime.
+//! generic over [`rowlock_model::Host`] and [`rowlock_model::Session`] and needs no runtime.
 //!
 //! Delivery is *at least once*: whatever happens, no row is lost, and a row is settled once; but a
 //! handler may run again for the same row, and what it did outside the database with it.
 
 mod advisory;
 mod error;
-mod keeper;
+mod heartbeat;
 mod keys;
 mod lease;
 pub mod mutation;
 mod pool;
-pub mod promise;
 mod row_lock;
 mod settle;
 mod slot;
@@ -46,7 +45,7 @@ pub use worker::{Handler, Round, advisory_round, lease_round, row_lock_round};
 
 use std::sync::Arc;
 
-use crate::Value;
+use rowlock_model::Value;
 
 /// What a FIFO queue locks: the table and the group, as this service names them.
 fn queue_key(table: &Table, group: Option<&Value>) -> Arc<str> {

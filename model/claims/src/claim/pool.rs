@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use crate::sync::{Lock, Permit, Semaphore};
-use crate::{DbError, Host};
+use rowlock_model::{DbError, Host};
 
 /// Connections that are used again, at most so many at a time, served in the order of arrival.
 ///

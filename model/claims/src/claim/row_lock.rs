@@ -20,7 +20,7 @@ use super::table::{DeclarationError, Form, Table};
 use super::text::{Statement, Values};
 use super::token::Clock;
 use crate::retry::Begin;
-use crate::{Dialect, Host, Isolation, Reply, Session, Value};
+use rowlock_model::{Dialect, Host, Isolation, Reply, Session, Value};
 
 /// How the transaction of a claim begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

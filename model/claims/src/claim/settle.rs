@@ -8,7 +8,7 @@ use super::error::{ClaimError, Doing};
 use super::table::Table;
 use super::text::{Statement, Values};
 use crate::retry::Begin;
-use crate::{Column, DbError, ErrorClass, Host, Reply, Row, Session, Value};
+use rowlock_model::{Column, DbError, ErrorClass, Host, Reply, Row, Session, Value};
 
 /// What becomes of a claimed row.
 ///

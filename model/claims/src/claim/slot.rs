@@ -16,8 +16,8 @@
 //! extension left. The state machine is checked under loom (`RUSTFLAGS="--cfg loom"`).
 
 use super::token::Token;
-use crate::Value;
 use crate::sync::{Lock, Notify};
+use rowlock_model::Value;
 
 /// A slot by its position. Free positions are used again, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

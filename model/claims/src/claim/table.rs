@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::Dialect;
+use rowlock_model::Dialect;
 
 /// The type of the columns that hold instants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::settle::Settlement;
 use super::table::InstantType;
 use super::token::Token;
-use crate::{Dialect, Value};
+use rowlock_model::{Dialect, Value};
 
 /// What is put in place of a placeholder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use super::error::{ClaimError, Doing};
 use super::pool::Pool;
 use super::table::Form;
-use crate::{Dialect, Host, Session, Value};
+use rowlock_model::{Dialect, Host, Session, Value};
 
 /// The version of a server: its leading numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

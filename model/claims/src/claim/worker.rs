@@ -7,7 +7,7 @@ use super::error::{ClaimError, Next};
 use super::lease::Lease;
 use super::row_lock::RowLock;
 use super::settle::{Job, Settlement};
-use crate::Host;
+use rowlock_model::Host;
 
 /// What is done for a job.
 pub trait Handler: Send + Sync {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::redact::Secrets;
-use crate::DbError;
+use rowlock_model::DbError;
 
 /// Why the guard refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

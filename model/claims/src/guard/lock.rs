@@ -8,7 +8,7 @@ use super::error::{Cause, GuardError};
 use super::key::Key;
 use super::mutation::Mutation;
 use super::redact::Secrets;
-use crate::{DbError, ErrorClass, Host, Reply, Session, Value};
+use rowlock_model::{DbError, ErrorClass, Host, Reply, Session, Value};
 
 const TIMEOUT: &str = "SELECT set_config('lock_timeout', $1, false)";
 const LOCK: &str = "SELECT pg_advisory_lock($1)";

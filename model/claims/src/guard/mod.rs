@@ -25,7 +25,6 @@ mod key;
 mod lock;
 pub mod mutation;
 mod plan;
-pub mod promise;
 mod redact;
 mod run;
 

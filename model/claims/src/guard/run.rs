@@ -7,7 +7,7 @@ use super::error::{Cause, GuardError};
 use super::lock::{Guard, GuardOptions};
 use super::mutation::Mutation;
 use super::plan::{Kind, Operation, Plan};
-use crate::{Host, Session, Value};
+use rowlock_model::{Host, Session, Value};
 
 /// Where the writes go. It has a client of its own; the guard's connection is never lent to it.
 pub trait Destination: Send {

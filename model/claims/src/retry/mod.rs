@@ -13,7 +13,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use crate::{Batch, DbError, Dialect, ErrorClass, Host, Isolation, Reply, Session, Value};
+use rowlock_model::{Batch, DbError, Dialect, ErrorClass, Host, Isolation, Reply, Session, Value};
 
 /// What a transaction does between its begin and its commit.
 pub trait Work<S: Session>: Send {
@@ -404,5 +404,4 @@ async fn roll_back<S: Session, R>(session: &mut S, failed: Failed<R>) -> Failed<
 }
 
 #[cfg(all(test, not(loom)))]
-#[path = "retry_tests.rs"]
 mod tests;

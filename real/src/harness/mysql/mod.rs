@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Dialect, ErrorClass, Isolation, Reply, Value};
-use rowlock_scenarios::stage::{Blocked, StageError};
+use rowlock_scenarios::harness::{Blocked, StageError};
 
 use super::{failed, failure};
 use crate::mysql::{MySqlLink, MySqlTarget};

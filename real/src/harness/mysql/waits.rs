@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use rowlock_model::{Dialect, Reply, Row, Value};
-use rowlock_scenarios::stage::StageError;
+use rowlock_scenarios::harness::StageError;
 use tokio::time::Instant;
 
 use super::ask;

@@ -24,7 +24,7 @@
 
 mod digest;
 mod footprint;
-mod spare;
+mod free_list;
 
 use std::cell::Cell;
 use std::fmt::Debug;
@@ -36,7 +36,7 @@ use rustc_hash::FxHashMap;
 use self::digest::Relative;
 pub use self::digest::{Digest, Renaming};
 pub use self::footprint::Recorder;
-use self::spare::Spare;
+use self::free_list::Spare;
 use crate::database::{Mark, Matters};
 use crate::trace::Tracer;
 

@@ -16,34 +16,35 @@ mod server;
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use rowlock_engine::database::Audit;
+use rowlock_engine::database::Backtrack;
+use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::database::Configure;
+use rowlock_engine::database::Reduce;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{DbError, Dialect, Isolation, Row, Value};
 
 use self::server::{Act, Outcome, Server, all_of};
-use crate::database::{
+use rowlock_engine::database::{
     Answer, Database, Footprint, Internal, Mark, Matters, Memory, Pause, Progress, Renaming,
     Request, StatementId, Submitted, Wait,
 };
-use crate::trace::{Chance, Tracer};
+use rowlock_engine::trace::{Chance, Tracer};
 
 /// A server that remembers what it did in which state, while [`Database::remember`] says so.
 #[derive(Clone, Debug)]
-pub struct Remembering<D>(RefCell<Server<D>>);
+pub struct Remembering(RefCell<Server>);
 
-impl<D: Database> Remembering<D> {
+impl Remembering {
     /// This server, which remembers nothing yet.
-    pub fn new(db: D) -> Remembering<D> {
+    pub fn new(db: BoxedEngine) -> Remembering {
         Remembering(RefCell::new(Server::new(db)))
     }
 }
 
-impl<D: Database> Database for Remembering<D> {
+impl Database for Remembering {
     fn dialect(&self) -> Dialect {
         self.0.borrow().db.dialect()
-    }
-
-    fn remember(&mut self, memory: Memory, sessions: u8) {
-        self.0.get_mut().begin(memory, sessions);
     }
 
     fn connect(&mut self, isolation: Option<Isolation>) -> SessionId {
@@ -65,30 +66,6 @@ impl<D: Database> Database for Remembering<D> {
         session
     }
 
-    fn pool(&mut self, size: u8) -> Result<(), DbError> {
-        self.0.get_mut().rule(|db| db.pool(size))
-    }
-
-    fn pool_size(&self) -> u8 {
-        self.0.borrow().db.pool_size()
-    }
-
-    fn count_found_rows(&mut self, found_rows: bool) {
-        self.0.get_mut().rule(|db| db.count_found_rows(found_rows));
-    }
-
-    fn counts_found_rows(&self) -> bool {
-        self.0.borrow().db.counts_found_rows()
-    }
-
-    fn footprints_are_shown(&self) -> bool {
-        self.0.borrow().db.footprints_are_shown()
-    }
-
-    fn keep_views(&mut self) {
-        self.0.get_mut().rule(D::keep_views);
-    }
-
     fn prepare(&mut self, sql: &str) -> StatementId {
         let server = self.0.get_mut();
         let statement = server.db.prepare(sql);
@@ -102,47 +79,11 @@ impl<D: Database> Database for Remembering<D> {
         self.0.borrow().db.text(statement)
     }
 
-    fn has_transaction(&self, session: SessionId) -> bool {
-        self.0.borrow_mut().catch_up().has_transaction(session)
-    }
-
-    fn leftovers(&self, session: SessionId) -> Vec<String> {
-        self.0.borrow_mut().catch_up().leftovers(session)
-    }
-
-    fn tables(&self) -> Vec<String> {
-        self.0.borrow_mut().catch_up().tables()
-    }
-
-    fn repeat(&mut self, session: SessionId, chance: Chance) {
-        self.0.get_mut().catch_up().repeat(session, chance);
-    }
-
-    fn tracer(&mut self) -> Option<&mut Tracer> {
-        self.0.get_mut().catch_up().tracer()
-    }
-
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
         match self.submit_numbered(session, request) {
             Submitted::Known(number) => Progress::Done(self.known_answer(number)),
             Submitted::Other(progress) => progress,
         }
-    }
-
-    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
-        let server = self.0.get_mut();
-        if !server.is_on() {
-            return Submitted::Other(server.db.submit(session, request));
-        }
-        match server.act(Act::Submit(session, request.clone())) {
-            Outcome::Known(number) => Submitted::Known(number),
-            Outcome::Other(progress) => Submitted::Other(progress),
-            Outcome::Nothing => unreachable!("a request comes to something"),
-        }
-    }
-
-    fn known_answer(&self, number: u32) -> Answer {
-        self.0.borrow().known.answers[number as usize].clone()
     }
 
     fn internal(&mut self, event: Internal) -> Progress {
@@ -189,20 +130,8 @@ impl<D: Database> Database for Remembering<D> {
         }
     }
 
-    fn has_timeouts(&self, session: SessionId) -> bool {
-        let server = &mut *self.0.borrow_mut();
-        match server.knows() {
-            true => server.present().sessions[usize::from(session.0)][2],
-            false => server.db.has_timeouts(session),
-        }
-    }
-
     fn waits(&self) -> Vec<Wait> {
         self.0.borrow_mut().catch_up().waits()
-    }
-
-    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
-        self.0.get_mut().rule(|db| db.set_granularity(granularity))
     }
 
     fn pauses(&self) -> Vec<Pause> {
@@ -242,12 +171,156 @@ impl<D: Database> Database for Remembering<D> {
         out.extend(server.present().deadlines.iter().flatten());
     }
 
+    fn has_timeouts(&self, session: SessionId) -> bool {
+        let server = &mut *self.0.borrow_mut();
+        match server.knows() {
+            true => server.present().sessions[usize::from(session.0)][2],
+            false => server.db.has_timeouts(session),
+        }
+    }
+}
+
+impl Configure for Remembering {
+    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+        self.0.get_mut().rule(|db| db.pool(size))
+    }
+
+    fn pool_size(&self) -> u8 {
+        self.0.borrow().db.pool_size()
+    }
+
+    fn count_found_rows(&mut self, found_rows: bool) {
+        self.0.get_mut().rule(|db| db.count_found_rows(found_rows));
+    }
+
+    fn counts_found_rows(&self) -> bool {
+        self.0.borrow().db.counts_found_rows()
+    }
+
+    fn keep_views(&mut self) {
+        self.0.get_mut().rule(|db| db.keep_views());
+    }
+
+    fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
+        self.0.get_mut().rule(|db| db.set_granularity(granularity))
+    }
+}
+
+impl Audit for Remembering {
+    fn has_transaction(&self, session: SessionId) -> bool {
+        self.0.borrow_mut().catch_up().has_transaction(session)
+    }
+
+    fn leftovers(&self, session: SessionId) -> Vec<String> {
+        self.0.borrow_mut().catch_up().leftovers(session)
+    }
+
+    fn left_in_pool(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn tables(&self) -> Vec<String> {
+        self.0.borrow_mut().catch_up().tables()
+    }
+
+    fn tracer(&mut self) -> Option<&mut Tracer> {
+        self.0.get_mut().catch_up().tracer()
+    }
+
+    fn repeat(&mut self, session: SessionId, chance: Chance) {
+        self.0.get_mut().catch_up().repeat(session, chance);
+    }
+
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         self.0.get_mut().ask(query, args, false)
     }
 
     fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         self.0.get_mut().ask(query, args, true)
+    }
+
+    fn committed_version(&self) -> u64 {
+        let server = self.0.borrow();
+        match server.knows() {
+            true => server.committed,
+            false => server.db.committed_version(),
+        }
+    }
+}
+
+impl Backtrack for Remembering {
+    fn mark(&self) -> Mark {
+        self.0.borrow().mark()
+    }
+
+    fn undo_to(&mut self, mark: Mark) {
+        self.0.get_mut().undo_to(mark);
+    }
+
+    fn fingerprint(&mut self) -> u128 {
+        let server = self.0.get_mut();
+        match server.knows() {
+            true => server.present().fingerprint,
+            false => server.db.fingerprint(),
+        }
+    }
+
+    fn parts(&self) -> Vec<(u128, String)> {
+        self.0.borrow_mut().catch_up().parts()
+    }
+
+    fn object_kind(&self, name: u64) -> String {
+        self.0.borrow().db.object_kind(name)
+    }
+
+    fn numbering(&self) -> u64 {
+        0
+    }
+
+    fn rules_version(&self) -> u64 {
+        self.0.borrow().db.rules_version()
+    }
+
+    fn fingerprint_rules(&self) -> u64 {
+        self.0.borrow().db.fingerprint_rules()
+    }
+
+    fn begin_footprint(&mut self) {
+        let server = self.0.get_mut();
+        if !server.knows() {
+            return server.db.begin_footprint();
+        }
+        server.recording = true;
+        server.touched.clear();
+        server.touched.extend(server.always.clone());
+    }
+
+    fn end_footprint(&mut self) {
+        let server = self.0.get_mut();
+        server.recording = false;
+        server.db.end_footprint();
+    }
+
+    fn footprint(&self) -> Footprint {
+        let server = self.0.borrow();
+        if !server.knows() {
+            return server.db.footprint();
+        }
+        match &server.touched[..] {
+            [] => Footprint::default(),
+            [one] => Footprint::clone(one),
+            all => all_of(all),
+        }
+    }
+
+    fn footprint_into(&self, footprint: &mut Footprint) {
+        *footprint = self.footprint();
+    }
+}
+
+impl Reduce for Remembering {
+    fn footprints_are_shown(&self) -> bool {
+        self.0.borrow().db.footprints_are_shown()
     }
 
     fn set_row_order(&mut self, order: Matters) {
@@ -272,38 +345,6 @@ impl<D: Database> Database for Remembering<D> {
 
     fn hides_clock(&self) -> bool {
         self.0.borrow().db.hides_clock()
-    }
-
-    fn committed_version(&self) -> u64 {
-        let server = self.0.borrow();
-        match server.knows() {
-            true => server.committed,
-            false => server.db.committed_version(),
-        }
-    }
-
-    fn mark(&self) -> Mark {
-        self.0.borrow().mark()
-    }
-
-    fn undo_to(&mut self, mark: Mark) {
-        self.0.get_mut().undo_to(mark);
-    }
-
-    fn fingerprint(&mut self) -> u128 {
-        let server = self.0.get_mut();
-        match server.knows() {
-            true => server.present().fingerprint,
-            false => server.db.fingerprint(),
-        }
-    }
-
-    fn parts(&self) -> Vec<(u128, String)> {
-        self.0.borrow_mut().catch_up().parts()
-    }
-
-    fn object_kind(&self, name: u64) -> String {
-        self.0.borrow().db.object_kind(name)
     }
 
     fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128> {
@@ -341,43 +382,31 @@ impl<D: Database> Database for Remembering<D> {
         self.0.borrow().db.shows_sessions()
     }
 
-    fn rules_version(&self) -> u64 {
-        self.0.borrow().db.rules_version()
+    fn is_memoizable(&self) -> bool {
+        false
     }
 
-    fn fingerprint_rules(&self) -> u64 {
-        self.0.borrow().db.fingerprint_rules()
+    fn remember(&mut self, memory: Memory, sessions: u8) {
+        self.0.get_mut().begin(memory, sessions);
     }
 
     fn remembered(&self) -> (u64, u64) {
         self.0.borrow().steps
     }
 
-    fn begin_footprint(&mut self) {
+    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
         let server = self.0.get_mut();
-        if !server.knows() {
-            return server.db.begin_footprint();
+        if !server.is_on() {
+            return Submitted::Other(server.db.submit(session, request));
         }
-        server.recording = true;
-        server.touched.clear();
-        server.touched.extend(server.always.clone());
+        match server.act(Act::Submit(session, request.clone())) {
+            Outcome::Known(number) => Submitted::Known(number),
+            Outcome::Other(progress) => Submitted::Other(progress),
+            Outcome::Nothing => unreachable!("a request comes to something"),
+        }
     }
 
-    fn end_footprint(&mut self) {
-        let server = self.0.get_mut();
-        server.recording = false;
-        server.db.end_footprint();
-    }
-
-    fn footprint(&self) -> Footprint {
-        let server = self.0.borrow();
-        if !server.knows() {
-            return server.db.footprint();
-        }
-        match &server.touched[..] {
-            [] => Footprint::default(),
-            [one] => Footprint::clone(one),
-            all => all_of(all),
-        }
+    fn known_answer(&self, number: u32) -> Answer {
+        self.0.borrow().known.answers[number as usize].clone()
     }
 }

@@ -3,13 +3,14 @@
 use std::collections::hash_map::Entry;
 use std::rc::Rc;
 
+use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 use rustc_hash::FxHashMap;
 
-use crate::database::{
-    Answer, Database, Footprint, Internal, Mark, Memory, Progress, Request, StatementId,
+use rowlock_engine::database::{
+    Answer, Footprint, Internal, Mark, Memory, Progress, Request, StatementId,
 };
 
 /// More steps and answers than this are not kept: then everything is forgotten.
@@ -108,8 +109,8 @@ struct Taken {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Server<D> {
-    pub(super) db: D,
+pub(super) struct Server {
+    pub(super) db: BoxedEngine,
     memory: Memory,
     /// The rules that what is known follows.
     rules: u64,
@@ -134,8 +135,8 @@ pub(super) struct Server<D> {
     gave_up: bool,
 }
 
-impl<D: Database> Server<D> {
-    pub(super) fn new(db: D) -> Server<D> {
+impl Server {
+    pub(super) fn new(db: BoxedEngine) -> Server {
         Server {
             db,
             memory: Memory::Off,
@@ -196,7 +197,7 @@ impl<D: Database> Server<D> {
     }
 
     /// The server, for a step that it carries out at once.
-    fn at_once(&mut self) -> &mut D {
+    fn at_once(&mut self) -> &mut BoxedEngine {
         if self.is_on() {
             self.step(u32::MAX);
             let mark = self.db.mark();
@@ -207,7 +208,7 @@ impl<D: Database> Server<D> {
     }
 
     /// Carries out what was only looked up. The server is then in the present state.
-    pub(super) fn catch_up(&mut self) -> &mut D {
+    pub(super) fn catch_up(&mut self) -> &mut BoxedEngine {
         while self.done < self.path.len() {
             let taken = &mut self.path[self.done];
             taken.mark = self.db.mark();
@@ -422,7 +423,7 @@ impl<D: Database> Server<D> {
     }
 
     /// Lets the server do something that is not remembered.
-    pub(super) fn change<R>(&mut self, change: impl FnOnce(&mut D) -> R) -> R {
+    pub(super) fn change<R>(&mut self, change: impl FnOnce(&mut BoxedEngine) -> R) -> R {
         self.catch_up();
         if self.knows() && self.recording {
             self.db.begin_footprint();
@@ -441,7 +442,7 @@ impl<D: Database> Server<D> {
     }
 
     /// Something that counts from now on, and is not undone.
-    pub(super) fn rule<R>(&mut self, change: impl FnOnce(&mut D) -> R) -> R {
+    pub(super) fn rule<R>(&mut self, change: impl FnOnce(&mut BoxedEngine) -> R) -> R {
         let changed = change(self.catch_up());
         if self.knows() {
             self.check_rules();
@@ -455,7 +456,7 @@ impl<D: Database> Server<D> {
         args: &[Value],
         finds: bool,
     ) -> Result<Vec<Row>, DbError> {
-        let ask = |db: &mut D| match finds {
+        let ask = |db: &mut BoxedEngine| match finds {
             true => db.find(query, args),
             false => db.query(query, args),
         };
@@ -515,7 +516,7 @@ impl<D: Database> Server<D> {
     }
 }
 
-fn carry_out<D: Database>(db: &mut D, act: &Act) -> Outcome {
+fn carry_out(db: &mut BoxedEngine, act: &Act) -> Outcome {
     match act {
         Act::Submit(session, request) => Outcome::Other(db.submit(*session, request)),
         Act::Internal(event) => Outcome::Other(db.internal(*event)),

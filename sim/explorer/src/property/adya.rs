@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 
 use rowlock_model::Guarantee;
 
-use super::history::{Scan, State, Status, Version};
+use super::dependency_graph::{Scan, State, Status, Version};
 
 /// A dependency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Ww,
     Wr,
     /// A row was replaced that was read.
@@ -22,7 +22,7 @@ impl Kind {
         matches!(self, Kind::RwItem | Kind::RwCondition)
     }
 
-    pub(super) fn text(self) -> &'static str {
+    pub(crate) fn text(self) -> &'static str {
         match self {
             Kind::Ww => "is overwritten by",
             Kind::Wr => "is read by",
@@ -33,18 +33,18 @@ impl Kind {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Edge {
-    pub(super) from: usize,
-    pub(super) to: usize,
-    pub(super) kind: Kind,
+pub(crate) struct Edge {
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+    pub(crate) kind: Kind,
     /// The events at both ends.
-    pub(super) events: (u32, u32),
+    pub(crate) events: (u32, u32),
 }
 
 /// Something that is found.
-pub(super) struct Finding {
-    pub(super) guarantee: Guarantee,
-    pub(super) edges: Vec<Edge>,
+pub(crate) struct Finding {
+    pub(crate) guarantee: Guarantee,
+    pub(crate) edges: Vec<Edge>,
 }
 
 impl State {
@@ -184,7 +184,7 @@ impl State {
     }
 
     /// What is wrong, most special first, as far as it is asked for.
-    pub(super) fn findings(&self, wanted: &[Guarantee]) -> Option<Finding> {
+    pub(crate) fn findings(&self, wanted: &[Guarantee]) -> Option<Finding> {
         let (edges, mut dirty) = self.dependencies();
         let plain = |edge: &Edge| !edge.kind.is_rw();
         let cycle = |guarantee, first: &dyn Fn(&Edge) -> bool, rest: &dyn Fn(&Edge) -> bool| {

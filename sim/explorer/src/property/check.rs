@@ -1,13 +1,14 @@
 //! Checking properties in a state.
 
+use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::uncommitted;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{Row, Value};
 
 use super::monitor::{StateProperty, When};
-use super::trie::Action;
-use super::world::{Flaw, Phase, World};
-use crate::database::{Database, Internal};
+use crate::state::global::{Flaw, Phase, World};
+use crate::state::trie::Action;
+use rowlock_engine::database::Internal;
 
 /// How a state without work is to be understood.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +33,7 @@ pub(crate) struct Checks {
 
 impl Checks {
     /// Prepares the queries.
-    pub(crate) fn prepare(&mut self, db: &mut impl Database) {
+    pub(crate) fn prepare(&mut self, db: &mut BoxedEngine) {
         for property in &mut self.properties {
             property.query = db.prepare(&property.sql);
         }
@@ -41,16 +42,16 @@ impl Checks {
 
     /// Checks what must hold in every state, and notes what has happened.
     #[inline]
-    pub(crate) fn state<D: Database>(&mut self, world: &mut World<D>) -> Result<(), Flaw> {
+    pub(crate) fn state(&mut self, world: &mut World) -> Result<(), Flaw> {
         self.check(world, |property| property.when != When::AtEnd)
     }
 
     /// The same behind a step, before which the committed state had the version `before`: what cannot have
     /// changed is not asked again.
     #[inline]
-    pub(crate) fn state_behind<D: Database>(
+    pub(crate) fn state_behind(
         &mut self,
-        world: &mut World<D>,
+        world: &mut World,
         before: Option<u64>,
     ) -> Result<(), Flaw> {
         match before == Some(world.db.committed_version()) {
@@ -61,7 +62,7 @@ impl Checks {
 
     /// Checks again what may have changed although nothing was committed.
     #[inline]
-    fn live_state<D: Database>(&mut self, world: &mut World<D>) -> Result<(), Flaw> {
+    fn live_state(&mut self, world: &mut World) -> Result<(), Flaw> {
         self.check(world, |property| {
             property.live && property.when != When::AtEnd
         })
@@ -75,7 +76,7 @@ impl Checks {
     }
 
     /// Checks a state in which nothing is left to do.
-    pub(crate) fn end<D: Database>(&mut self, world: &mut World<D>) -> Result<End, Flaw> {
+    pub(crate) fn end(&mut self, world: &mut World) -> Result<End, Flaw> {
         let end = world.end();
         match end {
             End::Over => {
@@ -97,9 +98,9 @@ impl Checks {
     }
 
     #[inline]
-    fn check<D: Database>(
+    fn check(
         &mut self,
-        world: &mut World<D>,
+        world: &mut World,
         which: impl Fn(&StateProperty) -> bool,
     ) -> Result<(), Flaw> {
         for at in 0..self.properties.len() {
@@ -149,9 +150,9 @@ fn describe_rows(rows: &[Row]) -> String {
     text
 }
 
-impl<D: Database> World<D> {
+impl World {
     /// What kind of end a state without work is.
-    pub(super) fn end(&mut self) -> End {
+    pub(crate) fn end(&mut self) -> End {
         let waits = |phase: Phase| phase == Phase::Running;
         if !self.processes.iter().any(|process| waits(process.phase)) {
             return End::Over;
@@ -172,7 +173,7 @@ impl<D: Database> World<D> {
         };
         let mark = self.mark();
         self.db
-            .set_now_micros(last + super::choices::JUST_AFTER_MICROS);
+            .set_now_micros(last + crate::state::choices::JUST_AFTER_MICROS);
         let mut internals: Vec<Internal> = Vec::new();
         self.db.pending(&mut internals);
         self.undo_to(mark);

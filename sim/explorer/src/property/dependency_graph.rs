@@ -1,7 +1,7 @@
 //! Who depends on whom: the transactions of a path, the versions of rows that they read and wrote, and
 //! Adya's cycles among those that are committed.
 //!
-//! A version is known by its image (see [`crate::trace`]); the versions of a row form a chain in the
+//! A version is known by its image (see [`rowlock_engine::trace`]); the versions of a row form a chain in the
 //! order in which they were written. From that follow the dependencies:
 //!
 //! * *ww*: a transaction replaced the version of another one;
@@ -23,15 +23,14 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{Guarantee, Row};
 use rustc_hash::FxHashMap;
 
-use super::cycles::Finding;
-use super::world::{Flaw, World};
-use crate::database::Database;
-use crate::trace::{Condition, Search, Sees, Trace, is_same};
-use crate::world::Digest;
+use super::adya::Finding;
+use crate::state::global::{Flaw, World};
+use rowlock_engine::trace::{Condition, Search, Sees, Trace, is_same};
+use rowlock_engine::world::Digest;
 
 /// How a transaction stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Status {
+pub(crate) enum Status {
     Open,
     /// Committed; if it wrote, after so many others that wrote.
     Committed(Option<u32>),
@@ -40,57 +39,57 @@ pub(super) enum Status {
 
 /// A transaction.
 #[derive(Clone, Debug)]
-pub(super) struct Transaction {
-    pub(super) line: usize,
+pub(crate) struct Transaction {
+    pub(crate) line: usize,
     /// Of those of its session.
-    pub(super) number: u32,
-    pub(super) status: Status,
+    pub(crate) number: u32,
+    pub(crate) status: Status,
     /// Chain and version, with the event.
-    pub(super) reads: BTreeMap<(usize, usize), u32>,
-    pub(super) scans: Vec<Scan>,
+    pub(crate) reads: BTreeMap<(usize, usize), u32>,
+    pub(crate) scans: Vec<Scan>,
 }
 
 /// A search for rows.
 #[derive(Clone, Debug)]
-pub(super) struct Scan {
-    pub(super) table: u32,
-    pub(super) condition: Condition,
+pub(crate) struct Scan {
+    pub(crate) table: u32,
+    pub(crate) condition: Condition,
     /// How many of the commits that wrote something it sees.
-    pub(super) seen: u32,
+    pub(crate) seen: u32,
     /// Chains of which it sees so many commits instead, or nothing: it has passed over them.
-    pub(super) except: BTreeMap<usize, Option<u32>>,
-    pub(super) everything: bool,
-    pub(super) event: u32,
+    pub(crate) except: BTreeMap<usize, Option<u32>>,
+    pub(crate) everything: bool,
+    pub(crate) event: u32,
 }
 
 /// The versions of a row, oldest first.
 #[derive(Clone, Debug)]
-pub(super) struct Chain {
-    pub(super) table: u32,
+pub(crate) struct Chain {
+    pub(crate) table: u32,
     /// What it is known by, however the path got here.
     name: u128,
-    pub(super) versions: Vec<Version>,
+    pub(crate) versions: Vec<Version>,
 }
 
 /// A version of a row.
 #[derive(Clone, Debug)]
-pub(super) struct Version {
+pub(crate) struct Version {
     /// `None`: the row is deleted.
-    pub(super) row: Option<Row>,
+    pub(crate) row: Option<Row>,
     /// The transaction; `None` if it was there before.
-    pub(super) by: Option<usize>,
+    pub(crate) by: Option<usize>,
     /// It was taken back after somebody had read it.
-    pub(super) undone: bool,
-    pub(super) event: u32,
+    pub(crate) undone: bool,
+    pub(crate) event: u32,
 }
 
 /// What was read and written on a path.
 #[derive(Clone, Debug, Default)]
-pub(super) struct State {
-    pub(super) transactions: Vec<Transaction>,
+pub(crate) struct State {
+    pub(crate) transactions: Vec<Transaction>,
     /// Of each session, its open transaction, and how many there were.
     lines: Vec<(Option<usize>, u32)>,
-    pub(super) chains: Vec<Chain>,
+    pub(crate) chains: Vec<Chain>,
     /// The numbers of commits that wrote something.
     numbers: Vec<u64>,
     events: u32,
@@ -134,7 +133,7 @@ pub(crate) struct History {
     hashes: Vec<u128>,
     first: First,
     /// The events of the cycle that was found last.
-    pub(super) matters: Vec<usize>,
+    pub(crate) matters: Vec<usize>,
 }
 
 impl History {
@@ -145,11 +144,11 @@ impl History {
         }
     }
 
-    pub(super) fn mark(&self) -> usize {
+    pub(crate) fn mark(&self) -> usize {
         self.before.len()
     }
 
-    pub(super) fn undo_to(&mut self, mark: usize) {
+    pub(crate) fn undo_to(&mut self, mark: usize) {
         if self.before.len() > mark {
             self.before.truncate(mark + 1);
             self.hashes.truncate(mark + 1);
@@ -160,12 +159,12 @@ impl History {
         }
     }
 
-    pub(super) fn hash(&self) -> u128 {
+    pub(crate) fn hash(&self) -> u128 {
         self.hash
     }
 
     /// How many numbers were given out that the hash depends on.
-    pub(super) fn numbered(&self) -> usize {
+    pub(crate) fn numbered(&self) -> usize {
         self.first.0.values().map(Vec::len).sum()
     }
 
@@ -457,20 +456,20 @@ impl State {
         sum
     }
 
-    pub(super) fn is_committed(&self, at: Option<usize>) -> bool {
+    pub(crate) fn is_committed(&self, at: Option<usize>) -> bool {
         at.is_none_or(|at| matches!(self.transactions[at].status, Status::Committed(_)))
     }
 
     /// Whether a version is one that counts in the end.
-    pub(super) fn is_kept(&self, version: &Version) -> bool {
+    pub(crate) fn is_kept(&self, version: &Version) -> bool {
         !version.undone && self.is_committed(version.by)
     }
 }
 
-impl<D: Database> World<D> {
+impl World {
     /// After a step: takes over what it read and wrote, and looks for what is wrong if a transaction
     /// is over.
-    pub(super) fn extend_history(&mut self) -> Result<(), Flaw> {
+    pub(crate) fn extend_history(&mut self) -> Result<(), Flaw> {
         let Some(history) = &mut self.history else {
             return Ok(());
         };

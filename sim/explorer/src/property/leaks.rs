@@ -2,12 +2,11 @@
 
 use rowlock_model::Guarantee;
 
-use super::world::{Client, Flaw, Phase, World};
-use crate::database::Database;
+use crate::state::global::{Client, Flaw, Phase, World};
 
-impl<D: Database> World<D> {
+impl World {
     /// What stays on the server connections of a pooler when everybody is done. Before that, it may be anybody's.
-    pub(super) fn check_pool(&self) -> Result<(), Flaw> {
+    pub(crate) fn check_pool(&self) -> Result<(), Flaw> {
         let kept = self.no_leak.then(|| self.db.left_in_pool());
         match kept.filter(|kept| !kept.is_empty()) {
             None => Ok(()),
@@ -23,7 +22,7 @@ impl<D: Database> World<D> {
 
     /// What a process that is done keeps from others, for good: of a session that it closed or lost
     /// nothing is left as soon as the server notices.
-    pub(super) fn check_leaks(&self, process: usize) -> Result<(), Flaw> {
+    pub(crate) fn check_leaks(&self, process: usize) -> Result<(), Flaw> {
         if !self.no_leak || self.processes[process].phase != Phase::Done {
             return Ok(());
         }

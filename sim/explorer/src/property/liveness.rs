@@ -13,44 +13,44 @@ use rowlock_model::{ErrorClass, Guarantee};
 use rustc_hash::FxHashMap;
 
 use super::check::{Checks, End};
-use super::choices::{is_fault, is_work};
-use super::error::ExploreError;
-use super::graph;
-use super::hash::Key;
-use super::search::{OnProgress, Progress};
 use super::starvation::{self, How};
-use super::world::{Flaw, Phase, World};
-use crate::database::{Answer, Database};
-use crate::trace::{Detail, Trace};
+use crate::error::ExploreError;
+use crate::search::dfs::{OnProgress, Progress};
+use crate::state::choices::{is_fault, is_work};
+use crate::state::global::{Flaw, Phase, World};
+use crate::state::graph;
+use crate::state::hash::Key;
+use rowlock_engine::database::Answer;
+use rowlock_engine::trace::{Detail, Trace};
 
 /// Transitions between two reports.
 const REPORT_EVERY: u64 = 1_024;
 
 /// An edge of the graph.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Edge {
-    pub(super) to: u32,
-    pub(super) choice: Choice,
+pub(crate) struct Edge {
+    pub(crate) to: u32,
+    pub(crate) choice: Choice,
     /// Who acts, if a process does.
-    pub(super) process: Option<usize>,
+    pub(crate) process: Option<usize>,
     /// Something was committed: a change, or a transaction block without one.
-    pub(super) commits: bool,
+    pub(crate) commits: bool,
     /// A statement was refused so that it should be tried again.
-    pub(super) refused: bool,
+    pub(crate) refused: bool,
     /// `SKIP LOCKED` has passed over rows and found no other.
-    pub(super) skipped: bool,
+    pub(crate) skipped: bool,
     /// A change was committed, or `SKIP LOCKED` has found a row.
-    pub(super) gets: bool,
+    pub(crate) gets: bool,
 }
 
 /// A state of the graph.
 #[derive(Clone, Debug, Default)]
-pub(super) struct State {
-    pub(super) edges: Vec<Edge>,
+pub(crate) struct State {
+    pub(crate) edges: Vec<Edge>,
     /// The run is over here, or would go on if the bounds let more time pass.
     end: Option<End>,
     /// Processes that are not done, a bit each.
-    pub(super) running: u128,
+    pub(crate) running: u128,
 }
 
 /// What the question about loops comes to.
@@ -70,8 +70,8 @@ pub(crate) enum Liveness {
 }
 
 /// The graph as far as it is known.
-pub(crate) struct Graph<'a, D> {
-    world: &'a mut World<D>,
+pub(crate) struct Graph<'a> {
+    world: &'a mut World,
     checks: &'a mut Checks,
     states: Vec<State>,
     numbers: FxHashMap<Key, u32>,
@@ -81,12 +81,12 @@ pub(crate) struct Graph<'a, D> {
     depth_max: u32,
 }
 
-impl<'a, D: Database> Graph<'a, D> {
+impl<'a> Graph<'a> {
     pub(crate) fn new(
-        world: &'a mut World<D>,
+        world: &'a mut World,
         checks: &'a mut Checks,
         limits: &rowlock_model::verdict::Limits,
-    ) -> Graph<'a, D> {
+    ) -> Graph<'a> {
         Graph {
             world,
             checks,
@@ -230,7 +230,7 @@ impl<'a, D: Database> Graph<'a, D> {
         self.numbers.insert(key, number);
         let choices = self.choices();
         let work = choices.iter().any(|choice| is_work(*choice));
-        let ends = !work && !World::<D>::may_advance(&choices);
+        let ends = !work && !World::may_advance(&choices);
         let end = match ends {
             true => Some(self.checks.end(self.world)?),
             // Somebody may poll for one who sleeps.

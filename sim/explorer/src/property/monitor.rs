@@ -7,7 +7,7 @@ use std::hash::Hash;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::{DbError, ErrorClass, Row, Value};
 
-use crate::database::{Answer, StatementId};
+use rowlock_engine::database::{Answer, StatementId};
 
 /// One thing that a monitor sees.
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +75,12 @@ impl std::fmt::Debug for Inspect<'_> {
     }
 }
 
-impl Inspect<'_> {
+impl<'a> Inspect<'a> {
+    /// Wraps a function that runs queries, so that a monitor can be tested without an explorer.
+    pub fn new(run: &'a mut Ask<'a>) -> Inspect<'a> {
+        Inspect { run }
+    }
+
     /// Runs a query on the committed state of this moment, outside every session.
     ///
     /// # Errors

@@ -2,18 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use rowlock_engine::database::BoxedEngine;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Reply, Row};
 
-use super::serial::{NAME, Step, Transaction};
-use super::world::Flaw;
-use crate::database::{Answer, Database, Internal, Progress, Request};
+use super::serializability::{NAME, Step, Transaction};
+use crate::state::global::Flaw;
+use rowlock_engine::database::{Answer, Internal, Progress, Request};
 
 /// After so many beginnings of orders it gives up: there are exponentially many.
 const TRIED_MAX: usize = 50_000;
 
 /// The committed rows of all tables, sorted.
-pub(super) fn contents<D: Database>(db: &mut D) -> Result<Vec<(String, Vec<String>)>, Flaw> {
+pub(crate) fn contents(db: &mut BoxedEngine) -> Result<Vec<(String, Vec<String>)>, Flaw> {
     let mut all = Vec::new();
     for table in db.tables() {
         let sql = format!("SELECT * FROM {table}");
@@ -57,29 +58,29 @@ fn is_same(a: &Answer, b: &Answer) -> bool {
 }
 
 /// A transaction with its statements.
-pub(super) type Logged = (Transaction, Vec<Step>);
+pub(crate) type Logged = (Transaction, Vec<Step>);
 
 /// The search for a serial order.
-pub(super) struct Orders<'a, D> {
-    pub(super) logs: &'a [Vec<Logged>],
-    pub(super) requests: &'a [Request],
-    pub(super) answers: &'a [Answer],
+pub(crate) struct Orders<'a> {
+    pub(crate) logs: &'a [Vec<Logged>],
+    pub(crate) requests: &'a [Request],
+    pub(crate) answers: &'a [Answer],
     /// Knows the texts of statements.
-    pub(super) texts: &'a D,
-    pub(super) db: &'a mut D,
-    pub(super) rows: &'a [(String, Vec<String>)],
+    pub(crate) texts: &'a BoxedEngine,
+    pub(crate) db: &'a mut BoxedEngine,
+    pub(crate) rows: &'a [(String, Vec<String>)],
     /// How far processes were, and in which state of the database, when an order was given up.
-    pub(super) known: BTreeSet<(Vec<usize>, u128)>,
+    pub(crate) known: BTreeSet<(Vec<usize>, u128)>,
     /// The first order that answers everybody the same, with rows that differ.
-    pub(super) answered: Option<(Vec<usize>, String)>,
-    pub(super) order: Vec<usize>,
+    pub(crate) answered: Option<(Vec<usize>, String)>,
+    pub(crate) order: Vec<usize>,
     /// The order that got furthest, and who is answered differently then.
-    pub(super) last: Option<(Vec<usize>, String)>,
+    pub(crate) last: Option<(Vec<usize>, String)>,
 }
 
-impl<D: Database> Orders<'_, D> {
+impl Orders<'_> {
     /// Whether this order of all transactions, by their processes, will do. Mostly that of their commits does.
-    pub(super) fn fits(&mut self, mut order: impl Iterator<Item = usize>) -> Result<bool, Flaw> {
+    pub(crate) fn fits(&mut self, mut order: impl Iterator<Item = usize>) -> Result<bool, Flaw> {
         let mark = self.db.mark();
         let mut left: Vec<_> = self.logs.iter().map(|log| log.iter()).collect();
         let is_answered = order.all(|process| {
@@ -93,7 +94,7 @@ impl<D: Database> Orders<'_, D> {
     }
 
     /// Whether what is left of the logs has a serial order from the present state on.
-    pub(super) fn search(&mut self, done: &mut Vec<usize>) -> Result<bool, Flaw> {
+    pub(crate) fn search(&mut self, done: &mut Vec<usize>) -> Result<bool, Flaw> {
         let over = done.iter().zip(self.logs).all(|(n, log)| *n == log.len());
         if over {
             let rows = contents(self.db)?;
@@ -164,8 +165,8 @@ impl<D: Database> Orders<'_, D> {
                 Progress::Done(answer) => {
                     return Some(format!(
                         "`{text}` is answered {} and not {}",
-                        super::replay::outcome_of(&answer),
-                        super::replay::outcome_of(expected)
+                        crate::search::replay::outcome_of(&answer),
+                        crate::search::replay::outcome_of(expected)
                     ));
                 }
                 Progress::Waits | Progress::Pauses => return Some(format!("`{text}` waits")),

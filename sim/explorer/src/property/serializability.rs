@@ -23,43 +23,44 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::hash::Hash;
 
+use rowlock_engine::database::BoxedEngine;
 use rowlock_model::ErrorClass;
 use rowlock_model::schedule::SessionId;
 use rustc_hash::FxHashMap;
 
-use super::hash::mix;
-use super::orders::{Logged, Orders, contents};
-use super::world::{Flaw, World, open_session};
-use crate::database::{Answer, Database, Progress, Request};
-use crate::trace::{Chance, Detail, Trace};
-use crate::world::Digest;
+use super::serial_order::{Logged, Orders, contents};
+use crate::state::global::{Flaw, World, open_session};
+use crate::state::hash::mix;
+use rowlock_engine::database::{Answer, Progress, Request};
+use rowlock_engine::trace::{Chance, Detail, Trace};
+use rowlock_engine::world::Digest;
 
 /// The name of the property.
-pub(super) const NAME: &str = rowlock_model::Guarantee::Serializable.name();
+pub(crate) const NAME: &str = rowlock_model::Guarantee::Serializable.name();
 
 /// A log; 0 is the empty one.
 type LogId = u32;
 
 /// One statement of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Step {
-    pub(super) request: u32,
-    pub(super) answer: u32,
+pub(crate) struct Step {
+    pub(crate) request: u32,
+    pub(crate) answer: u32,
     /// When it began, and when it was answered.
-    pub(super) start_micros: i64,
-    pub(super) end_micros: i64,
-    pub(super) chance: Chance,
+    pub(crate) start_micros: i64,
+    pub(crate) end_micros: i64,
+    pub(crate) chance: Chance,
 }
 
 /// What a session has done that nobody comes between in a serial run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Transaction {
-    pub(super) session: SessionId,
+pub(crate) struct Transaction {
+    pub(crate) session: SessionId,
     steps: LogId,
     /// It is more than one transaction, or a part of it is missing.
     is_inexact: bool,
     /// The session ends behind it.
-    pub(super) closes: bool,
+    pub(crate) closes: bool,
 }
 
 /// What a session has done in its open transaction, and what it is at.
@@ -126,9 +127,9 @@ impl<T: Clone + Eq + Hash> Numbers<T> {
 }
 
 /// The logs of all processes.
-pub(crate) struct Serial<D> {
+pub(crate) struct Serial {
     /// The database before anything happened, with the sessions open.
-    start: D,
+    start: BoxedEngine,
     requests: Numbers<Request>,
     answers: Numbers<Answer>,
     /// Statements after others: numbered from 1.
@@ -167,8 +168,8 @@ fn process_hash(at: usize, log: LogId) -> u128 {
     }
 }
 
-impl<D: Database> Serial<D> {
-    pub(crate) fn new(start: D, processes: usize) -> Serial<D> {
+impl Serial {
+    pub(crate) fn new(start: BoxedEngine, processes: usize) -> Serial {
         Serial {
             start,
             requests: Numbers::new(),
@@ -185,12 +186,12 @@ impl<D: Database> Serial<D> {
     }
 }
 
-impl<D> Serial<D> {
-    pub(super) fn mark(&self) -> usize {
+impl Serial {
+    pub(crate) fn mark(&self) -> usize {
         self.journal.len()
     }
 
-    pub(super) fn undo_to(&mut self, mark: usize) {
+    pub(crate) fn undo_to(&mut self, mark: usize) {
         while self.journal.len() > mark {
             match self.journal.pop() {
                 Some(Old::Line(at, old)) => self.put_line(at, old),
@@ -200,12 +201,12 @@ impl<D> Serial<D> {
         }
     }
 
-    pub(super) fn hash(&self) -> u128 {
+    pub(crate) fn hash(&self) -> u128 {
         self.hash
     }
 
     /// How many numbers were given out that the hash depends on.
-    pub(super) fn numbered(&self) -> usize {
+    pub(crate) fn numbered(&self) -> usize {
         self.requests.list.len()
             + self.answers.list.len()
             + self.steps.list.len()
@@ -244,7 +245,7 @@ impl<D> Serial<D> {
     }
 
     /// A session is given a request.
-    pub(super) fn sent(&mut self, line: usize, request: &Request, start_micros: i64) {
+    pub(crate) fn sent(&mut self, line: usize, request: &Request, start_micros: i64) {
         let flight = self.requests.number(request.clone()) + 1;
         let old = self.line(line);
         self.set_line(
@@ -292,7 +293,7 @@ fn not_modelled(what: &str) -> Flaw {
 const INEXACT: &str =
     "a script or a chain of transactions, in a run that has no serial order if they stay together";
 
-impl<D: Database> World<D> {
+impl World {
     /// Keeps the logs of committed transactions from now on. The processes have not begun yet.
     pub(crate) fn keep_logs(&mut self) {
         let start = self.db.clone();
@@ -301,14 +302,14 @@ impl<D: Database> World<D> {
     }
 
     /// The server has gone on with the request of a session.
-    pub(super) fn note_progress(&mut self, line: usize, progress: &Progress) {
+    pub(crate) fn note_progress(&mut self, line: usize, progress: &Progress) {
         if let (Some(serial), Progress::Done(answer)) = (&mut self.serial, progress) {
             serial.answered = Some((line, answer.clone()));
         }
     }
 
     /// After a step: takes over what it has answered, and which transactions and sessions it has ended.
-    pub(super) fn extend_logs(&mut self) -> Result<(), Flaw> {
+    pub(crate) fn extend_logs(&mut self) -> Result<(), Flaw> {
         let Some(mut serial) = self.serial.take() else {
             return Ok(());
         };
@@ -329,7 +330,7 @@ impl<D: Database> World<D> {
         extended
     }
 
-    fn log_traces(&self, serial: &mut Serial<D>, at: usize, open: &mut Open) -> Result<(), Flaw> {
+    fn log_traces(&self, serial: &mut Serial, at: usize, open: &mut Open) -> Result<(), Flaw> {
         let server = self.server_id(at);
         let request = open
             .flight
@@ -356,7 +357,7 @@ impl<D: Database> World<D> {
         Ok(())
     }
 
-    fn log_answer(&self, serial: &mut Serial<D>, at: usize, open: &mut Open, answer: Answer) {
+    fn log_answer(&self, serial: &mut Serial, at: usize, open: &mut Open, answer: Answer) {
         let Some(request) = std::mem::take(&mut open.flight).checked_sub(1) else {
             return;
         };
@@ -392,7 +393,7 @@ impl<D: Database> World<D> {
     }
 
     /// The log of a session goes into that of its process.
-    fn log_commit(&self, serial: &mut Serial<D>, at: usize, open: &mut Open, closes: bool) {
+    fn log_commit(&self, serial: &mut Serial, at: usize, open: &mut Open, closes: bool) {
         let process = usize::from(self.lines[at].process);
         let transaction = Transaction {
             session: self.server_id(at),
@@ -406,7 +407,7 @@ impl<D: Database> World<D> {
     }
 
     /// A session is gone: with it goes what it has not committed, and its locks.
-    fn log_end(&self, serial: &mut Serial<D>, at: usize, mut open: Open) -> Result<(), Flaw> {
+    fn log_end(&self, serial: &mut Serial, at: usize, mut open: Open) -> Result<(), Flaw> {
         if open.ends.committed && open.flight != 0 {
             return Err(not_modelled(INEXACT));
         }
@@ -419,7 +420,7 @@ impl<D: Database> World<D> {
     }
 
     /// Whether the run that led here is equal to a serial one; nothing is left to do.
-    pub(super) fn judge_serial(&mut self) -> Result<(), Flaw> {
+    pub(crate) fn judge_serial(&mut self) -> Result<(), Flaw> {
         let Some(mut serial) = self.serial.take() else {
             return Ok(());
         };
@@ -434,7 +435,7 @@ impl<D: Database> World<D> {
         }
     }
 
-    fn judge_with(&mut self, serial: &mut Serial<D>) -> Result<Option<String>, Flaw> {
+    fn judge_with(&mut self, serial: &mut Serial) -> Result<Option<String>, Flaw> {
         if serial.lines.iter().any(|open| open.ends.committed) {
             return Err(not_modelled(
                 "a script or a chain of transactions that does not end",
@@ -448,10 +449,10 @@ impl<D: Database> World<D> {
             return Ok(known.clone());
         }
         let logs = serial.processes.iter().map(|log| {
-            let transactions = Serial::<D>::in_order(&serial.transactions.list, *log);
+            let transactions = Serial::in_order(&serial.transactions.list, *log);
             transactions
                 .into_iter()
-                .map(|t| (t, Serial::<D>::in_order(&serial.steps.list, t.steps)))
+                .map(|t| (t, Serial::in_order(&serial.steps.list, t.steps)))
                 .collect()
         });
         let logs: Vec<Vec<Logged>> = logs.collect();

@@ -13,12 +13,12 @@ use std::collections::VecDeque;
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
 
-use super::choices::is_work;
 use super::liveness::{Edge, State};
+use crate::state::choices::is_work;
 
 /// How a process is kept from getting on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum How {
+pub(crate) enum How {
     /// It is refused again and again.
     Refused,
     /// It never acts.
@@ -40,14 +40,14 @@ impl How {
 
 /// States between which a process can be kept from committing for ever.
 #[derive(Clone, Debug)]
-pub(super) struct Starvation {
+pub(crate) struct Starvation {
     /// Who starves.
-    pub(super) who: usize,
-    pub(super) how: How,
+    pub(crate) who: usize,
+    pub(crate) how: How,
     /// Who commits meanwhile.
-    pub(super) others: Vec<usize>,
+    pub(crate) others: Vec<usize>,
     /// In ascending order.
-    pub(super) states: Vec<u32>,
+    pub(crate) states: Vec<u32>,
     /// How many there are in all.
     processes: usize,
 }
@@ -56,7 +56,7 @@ pub(super) struct Starvation {
 type Place = (u32, u128);
 
 /// Everybody who may starve, and where.
-pub(super) fn find(states: &[State], processes: usize) -> Vec<Starvation> {
+pub(crate) fn find(states: &[State], processes: usize) -> Vec<Starvation> {
     let mut found = Vec::new();
     for who in 0..processes {
         for how in [How::Refused, How::Waits, How::Skipped] {
@@ -153,7 +153,7 @@ fn is_idle(state: &State, process: usize) -> bool {
 
 impl Starvation {
     /// The shortest fair loop from one of the states back to it in which the process starves.
-    pub(super) fn lap(&self, states: &[State], entry: u32) -> Vec<Choice> {
+    pub(crate) fn lap(&self, states: &[State], entry: u32) -> Vec<Choice> {
         // What the loop has shown so far, a bit each: that a process acts or cannot, that another one
         // commits, that the one that starves is refused.
         let (commits, refused) = (1u128 << 126, 1u128 << 127);

@@ -8,8 +8,8 @@ use std::rc::Rc;
 
 use rustc_hash::FxHashMap;
 
-use super::graph::Packed;
-use crate::database::Footprint;
+use crate::state::graph::Packed;
+use rowlock_engine::database::Footprint;
 
 /// A footprint by number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

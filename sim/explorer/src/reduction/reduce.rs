@@ -23,12 +23,12 @@ use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashSet;
 
 use super::footprints::{FootprintId, Footprints, Own, SleepId, SleepSets};
-use super::graph::Packed;
-use super::hash::mix;
 use super::symmetry::Symmetry;
-use super::trie::{Action, NodeId};
-use super::world::{Phase, World};
-use crate::database::{Database, Footprint, Matters, Memory};
+use crate::state::global::{Phase, World};
+use crate::state::graph::Packed;
+use crate::state::hash::mix;
+use crate::state::trie::{Action, NodeId};
+use rowlock_engine::database::{Footprint, Matters, Memory};
 
 /// Which reductions the exhaustive search uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -218,10 +218,7 @@ impl Reducer {
     }
 
     /// The fingerprint by which the present state is known.
-    pub(crate) fn fingerprint<D: Database>(
-        &mut self,
-        world: &mut World<D>,
-    ) -> Result<u128, Mistaken> {
+    pub(crate) fn fingerprint(&mut self, world: &mut World) -> Result<u128, Mistaken> {
         let Some(symmetry) = &mut self.symmetry else {
             return Ok(world.fingerprint());
         };
@@ -253,9 +250,9 @@ impl Reducer {
     }
 
     /// Takes over what the choice that was just carried out has touched.
-    pub(crate) fn touched<D: Database>(
+    pub(crate) fn touched(
         &mut self,
-        world: &mut World<D>,
+        world: &mut World,
         choice: Choice,
     ) -> Result<FootprintId, Mistaken> {
         if !self.on.track() {
@@ -292,9 +289,9 @@ impl Reducer {
     }
 
     /// Whether the step that was just taken is invisible.
-    pub(crate) fn is_invisible<D: Database>(
+    pub(crate) fn is_invisible(
         &mut self,
-        world: &World<D>,
+        world: &World,
         choice: Choice,
         touches: FootprintId,
     ) -> bool {
@@ -354,7 +351,7 @@ impl Reducer {
     }
 
     /// Puts first what was invisible before.
-    pub(crate) fn order<D: Database>(&self, world: &mut World<D>, choices: &mut [Choice]) {
+    pub(crate) fn order(&self, world: &mut World, choices: &mut [Choice]) {
         if let Some(salt) = self.shuffles {
             let state = world.fingerprint() as u64;
             choices.sort_by_cached_key(|choice| mix(state, Packed::from(*choice).word(), salt));

@@ -15,9 +15,9 @@ use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 
 use rustc_hash::FxHashMap;
 
-use super::hash::mix;
-use super::world::{Line, Process, Timer, World};
-use crate::database::{Database, Renaming};
+use crate::state::global::{Line, Process, Timer, World};
+use crate::state::hash::mix;
+use rowlock_engine::database::Renaming;
 
 /// The classes of identical processes, and the numbers of the present state.
 #[derive(Clone, Debug, Default)]
@@ -101,12 +101,7 @@ struct Alone {
 }
 
 impl Alone {
-    fn of<D: Database>(
-        &mut self,
-        world: &World<D>,
-        process: usize,
-        server: SessionId,
-    ) -> &Renaming {
+    fn of(&mut self, world: &World, process: usize, server: SessionId) -> &Renaming {
         let at = usize::from(server.0);
         if self.known.len() <= at {
             self.known.resize(at + 1, None);
@@ -195,12 +190,12 @@ fn renamed(
 
 impl Symmetry {
     /// The classes of a world; `None` if there are none, or if somebody can see who is who.
-    pub(crate) fn of<D: Database>(world: &World<D>) -> Option<Symmetry> {
+    pub(crate) fn of(world: &World) -> Option<Symmetry> {
         world.may_exchange().then(|| Symmetry::declared(world))?
     }
 
     /// The classes as declared, whoever may see what.
-    fn declared<D: Database>(world: &World<D>) -> Option<Symmetry> {
+    fn declared(world: &World) -> Option<Symmetry> {
         let mut classes: Vec<Vec<usize>> = vec![Vec::new(); world.tries.len()];
         for (process, actor) in world.actors.iter().enumerate() {
             classes[actor.trie].push(process);
@@ -231,7 +226,7 @@ impl Symmetry {
     }
 
     /// The fingerprint of the present state with its workers in order.
-    pub(crate) fn fingerprint<D: Database>(&mut self, world: &mut World<D>) -> u128 {
+    pub(crate) fn fingerprint(&mut self, world: &mut World) -> u128 {
         let own = world.fingerprint();
         if let Some((known_as, naming)) = self.met.find(own) {
             self.present = naming;
@@ -242,7 +237,7 @@ impl Symmetry {
         known_as
     }
 
-    fn work_out<D: Database>(&mut self, world: &mut World<D>, own: u128) -> u128 {
+    fn work_out(&mut self, world: &mut World, own: u128) -> u128 {
         for class in &self.classes {
             self.keys.clear();
             let own = |process: &usize| Rank::new(world.colour(*process), *process);
@@ -279,7 +274,7 @@ impl Symmetry {
     }
 
     /// Looks the present numbers up, or keeps them.
-    fn number<D: Database>(&mut self, world: &World<D>) {
+    fn number(&mut self, world: &World) {
         self.present = match self.numbers.get(&self.naming) {
             Some(number) => *number,
             None => {
@@ -294,14 +289,14 @@ impl Symmetry {
     }
 
     /// What a finished run comes to: the least fingerprint over all ways to exchange workers.
-    pub(crate) fn outcome<D: Database>(world: &mut World<D>) -> u128 {
+    pub(crate) fn outcome(world: &mut World) -> u128 {
         match Symmetry::declared(world) {
             Some(mut symmetry) => symmetry.least_outcome(world),
             None => world.outcome_hash(),
         }
     }
 
-    fn least_outcome<D: Database>(&mut self, world: &mut World<D>) -> u128 {
+    fn least_outcome(&mut self, world: &mut World) -> u128 {
         let mut least = u128::MAX;
         self.naming.make_identity();
         let mut orders: Vec<Vec<usize>> = vec![Vec::new()];
@@ -340,7 +335,7 @@ fn permutations(of: &[usize]) -> Vec<Vec<usize>> {
     all
 }
 
-impl<D: Database> World<D> {
+impl World {
     /// Whether nobody has seen who is who, so far.
     pub(crate) fn may_exchange(&self) -> bool {
         !self.tells_apart

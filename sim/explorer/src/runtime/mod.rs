@@ -11,10 +11,10 @@
 //! thread-local place while a process is polled. That keeps every future `Send`, as the seam
 //! demands, without a lock or an async runtime.
 
-mod desk;
-mod live;
-mod seam;
+mod mailbox;
+mod process;
+mod session;
 
-pub(crate) use desk::{Ask, Given, Label, Note, Observed};
-pub(crate) use live::{Event, Finish, Live, Program, Rest, Start};
-pub use seam::{SimHost, SimSession, SimTask};
+pub(crate) use mailbox::{Ask, Given, Label, Note, Observed};
+pub(crate) use process::{Event, Finish, Live, Program, Rest, Start};
+pub use session::{SimHost, SimSession, SimTask};

@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use rowlock_model::Dialect;
 
-use super::desk::{self, Ask, Desk, Given, Label, Note, Observed};
+use super::mailbox::{self, Ask, Desk, Given, Label, Note, Observed};
 use super::{SimHost, SimSession};
 
 /// How a process, or one round of its step function, ended.
@@ -172,7 +172,7 @@ impl Live {
         now_micros: i64,
     ) -> Rest {
         self.run(process, name, now_micros, |live| match event {
-            Event::Reply(id, given) => desk::polled(|desk| desk.give(*id, given.clone())),
+            Event::Reply(id, given) => mailbox::polled(|desk| desk.give(*id, given.clone())),
             Event::Cancel(id) => live.cancel(*id),
         })
     }
@@ -191,14 +191,14 @@ impl Live {
         desk.observed = Observed::default();
         desk.notes.clear();
         desk.closed.clear();
-        let outer = desk::install(Some(desk));
+        let outer = mailbox::install(Some(desk));
         assert!(
             outer.is_none(),
             "processes are not polled inside each other"
         );
         first(self);
         self.poll_until_rest();
-        self.desk = desk::install(None);
+        self.desk = mailbox::install(None);
         self.rest()
     }
 
@@ -213,7 +213,7 @@ impl Live {
 
     /// Begins a round with the present local state.
     fn begin(&mut self) {
-        let (dialect, places) = desk::polled(|desk| (desk.dialect, desk.places.clone()));
+        let (dialect, places) = mailbox::polled(|desk| (desk.dialect, desk.places.clone()));
         let sessions = places
             .into_iter()
             .map(|local| SimSession {
@@ -236,7 +236,7 @@ impl Live {
 
     /// Cancels the task that waits for request `id`.
     fn cancel(&mut self, id: u32) {
-        let task = desk::polled(|desk| {
+        let task = mailbox::polled(|desk| {
             desk.slots
                 .iter()
                 .find(|slot| slot.id == id)
@@ -267,7 +267,7 @@ impl Live {
                 )));
                 break;
             }
-            desk::polled(|desk| desk.current_task = task);
+            mailbox::polled(|desk| desk.current_task = task);
             let polled = catch_unwind(AssertUnwindSafe(|| self.poll_task(task)));
             match polled {
                 Ok(None) => {}
@@ -279,14 +279,14 @@ impl Live {
             // The process is over: its futures are dropped while the desk is there to hear of it.
             self.main = None;
             self.others.clear();
-            desk::polled(|desk| std::mem::take(&mut desk.spawned));
+            mailbox::polled(|desk| std::mem::take(&mut desk.spawned));
         }
     }
 
     /// Takes over spawned and aborted tasks.
     fn take_over(&mut self) {
         loop {
-            let (spawned, aborted) = desk::polled(|desk| {
+            let (spawned, aborted) = mailbox::polled(|desk| {
                 (
                     std::mem::take(&mut desk.spawned),
                     std::mem::take(&mut desk.aborted),
@@ -334,7 +334,8 @@ impl Live {
     /// the next round begins with the history that led here.
     fn finish_round(&mut self, finish: Finish) {
         self.take_over();
-        let quiet = self.others.iter().all(Option::is_none) && desk::polled(|desk| desk.is_quiet());
+        let quiet =
+            self.others.iter().all(Option::is_none) && mailbox::polled(|desk| desk.is_quiet());
         match finish {
             Finish::Again(local) if !quiet => {
                 self.local = local;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rowlock_model::{Batch, DbError, Dialect, Elapsed, Host, Reply, Session, Task, Value};
 
-use super::desk::{self, Ask, Given, Note};
+use super::mailbox::{self, Ask, Given, Note};
 
 /// A simulated connection. Valid only inside the process that it was given to.
 #[derive(Debug)]
@@ -44,11 +44,11 @@ impl Future for Request {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Given> {
         if let Some(ask) = self.ask.take() {
-            self.id = Some(desk::polled(|desk| desk.ask(ask, cx.waker().clone())));
+            self.id = Some(mailbox::polled(|desk| desk.ask(ask, cx.waker().clone())));
             return Poll::Pending;
         }
         let id = self.id.expect("a finished request is not polled again");
-        match desk::polled(|desk| desk.take(id, cx.waker())) {
+        match mailbox::polled(|desk| desk.take(id, cx.waker())) {
             Some(given) => {
                 self.id = None;
                 Poll::Ready(given)
@@ -61,7 +61,7 @@ impl Future for Request {
 impl Drop for Request {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            desk::with(|desk| desk.forget(id));
+            mailbox::with(|desk| desk.forget(id));
         }
     }
 }
@@ -88,7 +88,7 @@ impl Session for SimSession {
     async fn close(self) -> Result<(), DbError> {
         let local = self.local;
         poll_fn(|cx| {
-            desk::polled(|desk| {
+            mailbox::polled(|desk| {
                 let line = &mut desk.lines[usize::from(local)];
                 if !line.queue.is_empty() {
                     line.closer = Some(cx.waker().clone());
@@ -108,7 +108,7 @@ impl SimHost {
     /// function it is handed out again.
     pub fn keep(&self, place: usize, mut session: SimSession) {
         session.kept = true;
-        desk::polled(|desk| desk.places[place] = session.local);
+        mailbox::polled(|desk| desk.places[place] = session.local);
     }
 }
 
@@ -122,7 +122,7 @@ impl SimSession {
 impl Drop for SimSession {
     fn drop(&mut self) {
         if !self.kept {
-            desk::with(|desk| desk.close(self.local));
+            mailbox::with(|desk| desk.close(self.local));
         }
     }
 }
@@ -133,7 +133,7 @@ impl Host for SimHost {
 
     async fn connect(&self) -> Result<SimSession, DbError> {
         match Request::new(Ask::Connect).await {
-            Given::Connected(Ok(())) => Ok(desk::polled(|desk| SimSession {
+            Given::Connected(Ok(())) => Ok(mailbox::polled(|desk| SimSession {
                 dialect: desk.dialect,
                 local: (desk.lines.len() - 1) as u16,
                 kept: false,
@@ -144,7 +144,7 @@ impl Host for SimHost {
     }
 
     fn now_micros(&self) -> i64 {
-        desk::polled(|desk| {
+        mailbox::polled(|desk| {
             desk.observed.clock = true;
             desk.now_micros
         })
@@ -190,7 +190,7 @@ impl Host for SimHost {
             lock(&report.0).result = Some(result);
         });
         // What a destructor starts in a process that nobody needs any more never runs.
-        let id = desk::with(|desk| {
+        let id = mailbox::with(|desk| {
             let id = desk.next_task;
             desk.next_task += 1;
             desk.spawned.push((id, task));
@@ -203,7 +203,7 @@ impl Host for SimHost {
     }
 
     fn random(&self) -> u64 {
-        desk::polled(|desk| {
+        mailbox::polled(|desk| {
             desk.observed.identity = true;
             desk.draws += 1;
             splitmix(((desk.process as u64 + 1) << 32).wrapping_add(desk.draws))
@@ -211,19 +211,19 @@ impl Host for SimHost {
     }
 
     fn process_name(&self) -> Arc<str> {
-        desk::polled(|desk| {
+        mailbox::polled(|desk| {
             desk.observed.identity = true;
             Arc::clone(&desk.name)
         })
     }
 
     fn name_step(&self, name: &str) {
-        desk::with(|desk| desk.label = Some((desk.current_task, name.into())));
+        mailbox::with(|desk| desk.label = Some((desk.current_task, name.into())));
     }
 
     fn note(&self, name: &str, values: &[Value]) {
         // Destructors of a process that nobody needs any more are heard by nobody.
-        desk::with(|desk| {
+        mailbox::with(|desk| {
             desk.notes.push(Note {
                 name: name.into(),
                 values: values.into(),
@@ -290,6 +290,6 @@ impl<T: Send> Task<T> for SimTask<T> {
     }
 
     fn abort(&self) {
-        desk::with(|desk| desk.aborted.push(self.id));
+        mailbox::with(|desk| desk.aborted.push(self.id));
     }
 }

@@ -13,14 +13,13 @@ use std::collections::HashSet;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Limits, Unsupported};
 
-use super::check::{Checks, End};
-use super::error::ExploreError;
-use super::graph::Packed;
-use super::hash::{BuildIdentity, Key};
-use super::search::{OnProgress, Progress};
-use super::symmetry::Symmetry;
-use super::world::{Flaw, World, WorldMark};
-use crate::database::Database;
+use super::dfs::{OnProgress, Progress};
+use crate::error::ExploreError;
+use crate::property::check::{Checks, End};
+use crate::reduction::symmetry::Symmetry;
+use crate::state::global::{Flaw, World, WorldMark};
+use crate::state::graph::Packed;
+use crate::state::hash::{BuildIdentity, Key};
 
 /// Transitions between two reports, and between two looks at whether a checkpoint is due.
 const REPORT_EVERY: u64 = 1_024;
@@ -80,8 +79,8 @@ impl From<Flaw> for Stop {
     }
 }
 
-pub(crate) struct Long<'a, D> {
-    world: &'a mut World<D>,
+pub(crate) struct Long<'a> {
+    world: &'a mut World,
     checks: &'a mut Checks,
     limits: &'a Limits,
     symmetry: Option<Symmetry>,
@@ -106,13 +105,13 @@ struct Sighted {
     tells_apart: bool,
 }
 
-impl<'a, D: Database> Long<'a, D> {
+impl<'a> Long<'a> {
     pub(crate) fn new(
-        world: &'a mut World<D>,
+        world: &'a mut World,
         checks: &'a mut Checks,
         limits: &'a Limits,
         may_exchange: bool,
-    ) -> Long<'a, D> {
+    ) -> Long<'a> {
         Long {
             world,
             checks,
@@ -293,7 +292,12 @@ impl<'a, D: Database> Long<'a, D> {
                 .chain(std::iter::repeat(0)),
         );
         Sighted {
-            histories: self.world.tries.iter().map(super::trie::Trie::len).sum(),
+            histories: self
+                .world
+                .tries
+                .iter()
+                .map(crate::state::trie::Trie::len)
+                .sum(),
             monitors: monitors.map(|(state, most)| (*state).max(most)).collect(),
             late: self.world.late.len(),
             logs: self
@@ -333,7 +337,7 @@ impl<'a, D: Database> Long<'a, D> {
         let checked = self.checks.state_behind(self.world, before);
         let checked = checked.and_then(|()| {
             let work = self.world.choices(&mut left);
-            if !work && !World::<D>::may_advance(&left) {
+            if !work && !World::may_advance(&left) {
                 self.found.terminal_states += 1;
                 if self.checks.end(self.world)? == End::Over {
                     self.found.ends += 1;

@@ -12,11 +12,10 @@
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
 
-use super::check::Checks;
-use super::choices::is_work;
-use super::search::{OnProgress, Progress};
-use super::world::{Flaw, World};
-use crate::database::Database;
+use super::dfs::{OnProgress, Progress};
+use crate::property::check::Checks;
+use crate::state::choices::is_work;
+use crate::state::global::{Flaw, World};
 
 /// States between two reports.
 const REPORT_EVERY: u64 = 1_024;
@@ -35,8 +34,8 @@ pub(crate) enum Bounded {
 }
 
 /// A search with so many delays at most.
-pub(crate) struct Delays<'a, D> {
-    pub(crate) world: &'a mut World<D>,
+pub(crate) struct Delays<'a> {
+    pub(crate) world: &'a mut World,
     pub(crate) checks: &'a mut Checks,
     pub(crate) states_max: u64,
     pub(crate) depth_max: u32,
@@ -48,7 +47,7 @@ pub(crate) struct Delays<'a, D> {
 
 /// A state on the path.
 struct Frame {
-    mark: super::world::WorldMark,
+    mark: crate::state::global::WorldMark,
     choices: Vec<(Choice, u32)>,
     next: usize,
     left: u32,
@@ -56,12 +55,12 @@ struct Frame {
     taken: Option<Choice>,
 }
 
-impl<'a, D: Database> Delays<'a, D> {
+impl<'a> Delays<'a> {
     pub(crate) fn new(
-        world: &'a mut World<D>,
+        world: &'a mut World,
         checks: &'a mut Checks,
         limits: &rowlock_model::verdict::Limits,
-    ) -> Delays<'a, D> {
+    ) -> Delays<'a> {
         Delays {
             world,
             checks,
@@ -94,7 +93,7 @@ impl<'a, D: Database> Delays<'a, D> {
     fn search(
         &mut self,
         bound: u32,
-        mark: super::world::WorldMark,
+        mark: crate::state::global::WorldMark,
         progress: &mut OnProgress<'_>,
     ) -> Result<Bounded, Flaw> {
         let mut stack: Vec<Frame> = Vec::new();
@@ -175,7 +174,7 @@ impl<'a, D: Database> Delays<'a, D> {
     /// violated.
     fn enter(
         &mut self,
-        mark: super::world::WorldMark,
+        mark: crate::state::global::WorldMark,
         committed: Option<u64>,
         left: u32,
         last: usize,
@@ -183,7 +182,7 @@ impl<'a, D: Database> Delays<'a, D> {
         let mut checked = self.checks.state_behind(self.world, committed);
         let mut all = Vec::new();
         let work = self.world.choices(&mut all);
-        if checked.is_ok() && !work && !World::<D>::may_advance(&all) {
+        if checked.is_ok() && !work && !World::may_advance(&all) {
             checked = self.checks.end(self.world).map(|_| ());
         }
         match checked {

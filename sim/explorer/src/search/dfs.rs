@@ -5,17 +5,17 @@ use std::ops::ControlFlow;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Limits, Unsupported};
 
-use super::check::{Checks, End};
-use super::error::ExploreError;
-use super::footprints::SleepId;
-use super::graph::{Graph, Packed};
-use super::hash::Key;
-use super::reduce::{Mistaken, Reducer, Sleeper};
-use super::survey::Survey;
-use super::symmetry::Symmetry;
-use super::table::Table;
-use super::world::{Flaw, World, WorldMark};
-use crate::database::{Database, Memory};
+use crate::error::ExploreError;
+use crate::property::check::{Checks, End};
+use crate::reduction::footprints::SleepId;
+use crate::reduction::reduce::{Mistaken, Reducer, Sleeper};
+use crate::reduction::symmetry::Symmetry;
+use crate::selfcheck::outcomes::Survey;
+use crate::state::global::{Flaw, World, WorldMark};
+use crate::state::graph::{Graph, Packed};
+use crate::state::hash::Key;
+use crate::state::visited::Table;
+use rowlock_engine::database::Memory;
 
 /// How far a search is, for a progress line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -121,8 +121,8 @@ impl From<Mistaken> for Stop {
     }
 }
 
-pub(crate) struct Search<'a, D> {
-    world: &'a mut World<D>,
+pub(crate) struct Search<'a> {
+    world: &'a mut World,
     checks: &'a mut Checks,
     limits: &'a Limits,
     until: Until,
@@ -145,14 +145,14 @@ pub(crate) struct Search<'a, D> {
     states_max: u64,
 }
 
-impl<'a, D: Database> Search<'a, D> {
+impl<'a> Search<'a> {
     pub(crate) fn new(
-        world: &'a mut World<D>,
+        world: &'a mut World,
         checks: &'a mut Checks,
         limits: &'a Limits,
         until: Until,
         reducer: Option<Reducer>,
-    ) -> Search<'a, D> {
+    ) -> Search<'a> {
         let keeps_graph = until != Until::AnyViolation;
         Search {
             world,
@@ -475,7 +475,7 @@ impl<'a, D: Database> Search<'a, D> {
         }
         let start = self.choices.len();
         let work = self.world.choices(&mut self.choices);
-        if !work && !World::<D>::may_advance(&self.choices[start..]) {
+        if !work && !World::may_advance(&self.choices[start..]) {
             self.found.terminal_states += 1;
             if let Some(survey) = &mut self.found.survey {
                 let hash = Symmetry::outcome(self.world);
@@ -542,12 +542,7 @@ impl<'a, D: Database> Search<'a, D> {
 }
 
 /// Leaves, of the choices from `next` on, those of one process.
-fn leave_to<D: Database>(
-    world: &World<D>,
-    process: Option<usize>,
-    choices: &mut Vec<Choice>,
-    next: usize,
-) {
+fn leave_to(world: &World, process: Option<usize>, choices: &mut Vec<Choice>, next: usize) {
     let mut kept = next;
     for at in next..choices.len() {
         if world.process_of(choices[at]) == process {

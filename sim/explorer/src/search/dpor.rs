@@ -16,17 +16,17 @@
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::Unsupported;
 
-use super::check::{Checks, End};
-use super::choices::is_work;
-use super::error::ExploreError;
-use super::footprints::{FootprintId, Footprints};
-use super::graph::Packed;
-use super::hash::mix;
-use super::reduce::Broken;
-use super::search::{OnProgress, Progress};
-use super::survey::{Outcomes, Survey};
-use super::world::{Flaw, Phase, World};
-use crate::database::{Database, Footprint};
+use super::dfs::{OnProgress, Progress};
+use crate::error::ExploreError;
+use crate::property::check::{Checks, End};
+use crate::reduction::footprints::{FootprintId, Footprints};
+use crate::reduction::reduce::Broken;
+use crate::selfcheck::outcomes::{Outcomes, Survey};
+use crate::state::choices::is_work;
+use crate::state::global::{Flaw, Phase, World};
+use crate::state::graph::Packed;
+use crate::state::hash::mix;
+use rowlock_engine::database::Footprint;
 
 /// Events of one run after which it gives up: the program has a loop.
 const DEPTH_MAX: usize = 120;
@@ -97,8 +97,8 @@ pub(crate) struct Runs {
 }
 
 /// All runs from one state on.
-pub(crate) struct Traces<'a, D> {
-    world: &'a mut World<D>,
+pub(crate) struct Traces<'a> {
+    world: &'a mut World,
     checks: &'a mut Checks,
     until: Until,
     tested: Tested,
@@ -122,13 +122,13 @@ enum Ending {
     Again,
 }
 
-impl<'a, D: Database> Traces<'a, D> {
+impl<'a> Traces<'a> {
     pub(crate) fn new(
-        world: &'a mut World<D>,
+        world: &'a mut World,
         checks: &'a mut Checks,
         until: Until,
         tested: Tested,
-    ) -> Traces<'a, D> {
+    ) -> Traces<'a> {
         Traces {
             world,
             checks,
@@ -197,7 +197,7 @@ impl<'a, D: Database> Traces<'a, D> {
         }
         let mut enabled = Vec::new();
         let work = self.world.choices(&mut enabled);
-        if !work && !World::<D>::may_advance(&enabled) {
+        if !work && !World::may_advance(&enabled) {
             self.end()?;
         }
         if let Some(salt) = self.tested.shuffled {
@@ -224,7 +224,7 @@ impl<'a, D: Database> Traces<'a, D> {
             return Ok(Ending::Stopped(format!("a run of {depth_max} events")));
         }
         let mut backtrack = vec![self.world.process_of(*first)];
-        if World::<D>::may_advance(&enabled) && !backtrack.contains(&None) {
+        if World::may_advance(&enabled) && !backtrack.contains(&None) {
             // When all are done the clock does not move any more: it is moved wherever it can be.
             backtrack.push(None);
         }

@@ -7,22 +7,22 @@ use rowlock_model::Guarantee;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
 
-use super::anytime::{self, Bounded, Delays};
-use super::choices::is_fault;
+use super::checkpointed::{Checkpoints, Long};
+use super::delay_bounded::{self, Bounded, Delays};
+use super::dfs::{OnProgress, Search, Until};
 use super::dpor::{self, Traces};
-use super::error::ExploreError;
-use super::explorer::{Explorer, NO_END, Run};
-use super::liveness::{Graph, Liveness};
-use super::long::{Checkpoints, Long};
-use super::search::{OnProgress, Search, Until};
-use super::survey::Survey;
-use super::world::{Budget, Flaw};
-use crate::database::{Database, Matters};
+use crate::error::ExploreError;
+use crate::explorer::{Explorer, NO_END, Run};
+use crate::property::liveness::{Graph, Liveness};
+use crate::selfcheck::outcomes::Survey;
+use crate::state::choices::is_fault;
+use crate::state::global::{Budget, Flaw};
+use rowlock_engine::database::Matters;
 
 /// States of the search for the smallest schedule of something that was found otherwise.
 const SMALLEST_STATES: u64 = 50_000;
 
-impl<D: Database> Explorer<D> {
+impl Explorer {
     /// As [`run_with`](Self::run_with), and what few delays reach comes first: errors that need few are
     /// found early in explorations that are too large to be exhausted.
     ///
@@ -34,7 +34,7 @@ impl<D: Database> Explorer<D> {
             Ok(run) => run,
             Err(exploration) => return Ok(exploration),
         };
-        for bound in anytime::BOUNDS {
+        for bound in delay_bounded::BOUNDS {
             let mut search = Delays::new(&mut run.world, &mut run.checks, &limits);
             let found = search.run(bound, progress);
             let (states, transitions) = (search.states(), search.transitions);
@@ -97,7 +97,7 @@ impl<D: Database> Explorer<D> {
     }
 }
 
-impl<D: Database> Explorer<D> {
+impl Explorer {
     /// What all runs come to, one for each order of what depends on each other (source-DPOR with sleep
     /// sets), with the number of runs as the number of states; `None` if that takes more than
     /// `transitions_max` steps. Knows no states, and so judges the search that does. Ends, violations of
@@ -185,9 +185,9 @@ impl<D: Database> Explorer<D> {
     }
 }
 
-impl<D: Database> Run<D> {
+impl Run {
     /// The verdict of a path that violates something, made small.
-    pub(super) fn smaller(&mut self, path: Vec<Choice>) -> Result<Verdict, ExploreError> {
+    pub(crate) fn smaller(&mut self, path: Vec<Choice>) -> Result<Verdict, ExploreError> {
         let property = self.violated(&path)?.property;
         let path = self.world.shrink(&mut self.checks, path, &property)?;
         let path = self.smallest(path, &property)?;
@@ -266,7 +266,7 @@ impl<D: Database> Run<D> {
     }
 
     /// What was asked about loops, once everything else holds: `None` if nothing is wrong.
-    pub(super) fn liveness(
+    pub(crate) fn liveness(
         &mut self,
         limits: &rowlock_model::verdict::Limits,
         progress: &mut OnProgress<'_>,

@@ -5,15 +5,14 @@ use rand_core::{Rng, SeedableRng};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Unsupported, Verdict};
 
-use super::check::Checks;
-use super::choices::is_work;
-use super::error::ExploreError;
-use super::hash::Key;
-use super::search::{OnProgress, Progress};
+use super::dfs::{OnProgress, Progress};
 use super::strategy::{Chooser, Seen, Strategy};
-use super::table::Table;
-use super::world::{Budget, Flaw, World};
-use crate::database::Database;
+use crate::error::ExploreError;
+use crate::property::check::Checks;
+use crate::state::choices::is_work;
+use crate::state::global::{Budget, Flaw, World};
+use crate::state::hash::Key;
+use crate::state::visited::Table;
 
 /// What to run at random.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +29,7 @@ pub struct Random {
 }
 
 /// What is said of executions that all came to their ends, behind their number.
-pub(super) const FOUND_NOTHING: &str = "random executions found nothing";
+pub(crate) const FOUND_NOTHING: &str = "random executions found nothing";
 
 impl Random {
     /// Whether this is the verdict of random executions that have all run and found nothing, and not of some
@@ -72,8 +71,8 @@ pub(crate) struct Sampled {
     pub(crate) unsupported: Option<Unsupported>,
 }
 
-pub(crate) struct Sampler<'a, D> {
-    world: &'a mut World<D>,
+pub(crate) struct Sampler<'a> {
+    world: &'a mut World,
     checks: &'a mut Checks,
     scheduling: ChaCha8Rng,
     faults: ChaCha8Rng,
@@ -90,13 +89,13 @@ pub(crate) struct Sampler<'a, D> {
     sampled: Sampled,
 }
 
-impl<'a, D: Database> Sampler<'a, D> {
+impl<'a> Sampler<'a> {
     pub(crate) fn new(
-        world: &'a mut World<D>,
+        world: &'a mut World,
         checks: &'a mut Checks,
         random: Random,
         limits: &rowlock_model::verdict::Limits,
-    ) -> Sampler<'a, D> {
+    ) -> Sampler<'a> {
         let stream = |number| {
             let mut rng = ChaCha8Rng::seed_from_u64(random.seed);
             rng.set_stream(number);
@@ -181,8 +180,8 @@ impl<'a, D: Database> Sampler<'a, D> {
                 true => 0,
                 false => choices.iter().filter(|c| !is_work(**c)).count(),
             };
-            if !work && !World::<D>::may_advance(choices) {
-                if self.checks.end(self.world)? == super::check::End::Over {
+            if !work && !World::may_advance(choices) {
+                if self.checks.end(self.world)? == crate::property::check::End::Over {
                     self.sampled.ends += 1;
                 }
                 return Ok(());

@@ -3,11 +3,11 @@
 use rowlock_model::schedule::{Choice, Event, Schedule, Statement};
 use rowlock_model::{Outcome, Reply};
 
-use super::check::{Checks, End};
-use super::error::ExploreError;
-use super::world::{Flaw, World};
-use crate::database::{Answer, Database};
-use crate::host::Ask;
+use crate::error::ExploreError;
+use crate::property::check::{Checks, End};
+use crate::runtime::Ask;
+use crate::state::global::{Flaw, World};
+use rowlock_engine::database::Answer;
 
 /// A schedule that was run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Replayed {
     pub over: bool,
 }
 
-impl<D: Database> World<D> {
+impl World {
     /// Runs `choices` from the present state, which is put back afterwards.
     pub(crate) fn replay(
         &mut self,
@@ -79,7 +79,7 @@ impl<D: Database> World<D> {
         if flaw.is_none() {
             enabled.clear();
             let work = self.choices(&mut enabled);
-            if !work && !World::<D>::may_advance(&enabled) {
+            if !work && !World::may_advance(&enabled) {
                 match checks.end(self) {
                     Ok(end) => replayed.over = end == End::Over,
                     Err(found) => flaw = Some(found),
@@ -234,7 +234,7 @@ fn is_enabled(choice: Choice, enabled: &[Choice]) -> bool {
 }
 
 /// The answer as schedules write it: of a script, its error or its last reply.
-pub(super) fn outcome_of(answer: &Answer) -> Outcome {
+pub(crate) fn outcome_of(answer: &Answer) -> Outcome {
     match answer {
         Answer::Exec(result) => Outcome::of(result),
         Answer::Batch(Err(error)) => Outcome::Failed(error.clone()),

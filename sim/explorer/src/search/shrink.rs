@@ -8,12 +8,11 @@
 
 use rowlock_model::schedule::Choice;
 
-use super::check::Checks;
-use super::choices::is_fault;
-use super::error::ExploreError;
-use super::graph::Packed;
-use super::world::{Flaw, World};
-use crate::database::Database;
+use crate::error::ExploreError;
+use crate::property::check::Checks;
+use crate::state::choices::is_fault;
+use crate::state::global::{Flaw, World};
+use crate::state::graph::Packed;
 
 /// Runs of a schedule after which it is small enough.
 const ATTEMPTS_MAX: u32 = 20_000;
@@ -21,7 +20,7 @@ const ATTEMPTS_MAX: u32 = 20_000;
 /// What counts, most important first.
 type Cost = (usize, usize, usize, usize, Vec<Packed>);
 
-impl<D: Database> World<D> {
+impl World {
     /// Makes a failing schedule smaller, as long as the same property still fails.
     pub(crate) fn shrink(
         &mut self,
@@ -41,7 +40,7 @@ impl<D: Database> World<D> {
         }
     }
 
-    pub(super) fn cost(&self, path: &[Choice]) -> Cost {
+    pub(crate) fn cost(&self, path: &[Choice]) -> Cost {
         let faults = path.iter().filter(|choice| is_fault(**choice)).count();
         let moves = path.iter().filter(|c| matches!(c, Choice::Advance(_)));
         let workers: Vec<usize> = path
@@ -171,7 +170,7 @@ impl<D: Database> World<D> {
         if flaw.is_none() {
             enabled.clear();
             let work = self.choices(&mut enabled);
-            if !work && !World::<D>::may_advance(&enabled) {
+            if !work && !World::may_advance(&enabled) {
                 flaw = checks.end(self).err();
             }
         }

@@ -8,12 +8,11 @@ use rand_core::Rng;
 use rowlock_model::schedule::{Choice, ProcessId};
 use rustc_hash::FxHashMap;
 
-use super::footprints::{FootprintId, Footprints};
-use super::graph::Packed;
 use super::random::draw;
-use super::trie::NodeId;
-use super::world::World;
-use crate::database::Database;
+use crate::reduction::footprints::{FootprintId, Footprints};
+use crate::state::global::World;
+use crate::state::graph::Packed;
+use crate::state::trie::NodeId;
 
 /// How random executions choose who goes on. Faults and moves of the clock are placed the same way
 /// by all of them.
@@ -102,12 +101,7 @@ impl Chooser {
     }
 
     /// One of the choices that carry work forward.
-    pub(crate) fn choose<D: Database>(
-        &mut self,
-        rng: &mut impl Rng,
-        world: &World<D>,
-        work: &[Choice],
-    ) -> Choice {
+    pub(crate) fn choose(&mut self, rng: &mut impl Rng, world: &World, work: &[Choice]) -> Choice {
         let process = |choice: Choice| world.process_of(choice).unwrap_or(0);
         let chosen = match self.strategy {
             Strategy::Uniform => work[draw(rng, work.len())],
@@ -163,7 +157,7 @@ impl Chooser {
     }
 
     /// Which request a choice is about.
-    pub(crate) fn place<D: Database>(world: &World<D>, choice: Choice) -> Option<Place> {
+    pub(crate) fn place(world: &World, choice: Choice) -> Option<Place> {
         let Choice::Step(ProcessId(process), request) = choice else {
             return None;
         };
@@ -173,12 +167,7 @@ impl Chooser {
     }
 
     /// After the step at `place`: steps that depend on it draw again.
-    pub(crate) fn took<D: Database>(
-        &mut self,
-        world: &mut World<D>,
-        choice: Choice,
-        place: Option<Place>,
-    ) {
+    pub(crate) fn took(&mut self, world: &mut World, choice: Choice, place: Option<Place>) {
         let touches = self.footprints.number(&world.take_footprint());
         if let Some(place) = place {
             self.touched.insert(place, touches);

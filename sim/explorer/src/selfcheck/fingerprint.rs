@@ -9,9 +9,8 @@ use std::fmt;
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
 
-use super::commute::{Parts, difference, only};
-use super::world::{Flaw, World};
-use crate::database::Database;
+use super::independence::{Parts, difference, only};
+use crate::state::global::{Flaw, World};
 
 /// Two ways to what counts as one state and is not.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,8 +40,8 @@ type Found = ([Vec<Choice>; 2], Choice);
 type Steps = Vec<(Choice, Option<u128>)>;
 
 /// Looks at states that are reached again.
-pub(crate) struct Confusing<'a, D> {
-    pub(crate) world: &'a mut World<D>,
+pub(crate) struct Confusing<'a> {
+    pub(crate) world: &'a mut World,
     /// States after which it is enough.
     pub(crate) states_max: usize,
     /// What was found in each state, and how it was reached.
@@ -50,7 +49,7 @@ pub(crate) struct Confusing<'a, D> {
     pub(crate) path: Vec<Choice>,
 }
 
-impl<D: Database> Confusing<'_, D> {
+impl Confusing<'_> {
     /// The first two states that count as one and are not, among those that follow from the present one.
     pub(crate) fn run(mut self) -> Result<Option<Confusion>, Flaw> {
         loop {

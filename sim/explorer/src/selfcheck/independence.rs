@@ -11,11 +11,11 @@ use std::hash::Hasher as _;
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashSet;
 
-use super::choices::is_work;
-use super::trie::describe_ask;
-use super::world::{Flaw, World};
-use crate::database::{Database, Footprint};
-use crate::world::Digest;
+use crate::state::choices::is_work;
+use crate::state::global::{Flaw, World};
+use crate::state::trie::describe_ask;
+use rowlock_engine::database::Footprint;
+use rowlock_engine::world::Digest;
 
 /// Two steps that depend on each other although their footprints do not say so.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,11 +54,11 @@ struct Outcome {
 }
 
 /// Everything that a fingerprint is made of.
-pub(super) type Parts = Vec<(u128, String)>;
+pub(crate) type Parts = Vec<(u128, String)>;
 
 /// Looks at pairs of steps in one state after the other.
-pub(crate) struct Commuting<'a, D> {
-    pub(crate) world: &'a mut World<D>,
+pub(crate) struct Commuting<'a> {
+    pub(crate) world: &'a mut World,
     /// States after which it is enough.
     pub(crate) states_max: usize,
     /// Both orders must lead to one state, and touch the same.
@@ -66,7 +66,7 @@ pub(crate) struct Commuting<'a, D> {
     pub(crate) visited: FxHashSet<u128>,
 }
 
-impl<D: Database> Commuting<'_, D> {
+impl Commuting<'_> {
     /// The first two steps that do not commute and should, in the states that follow from the present one.
     pub(crate) fn run(mut self) -> Result<Option<Dependence>, Flaw> {
         let tracking = std::mem::replace(&mut self.world.tracking, true);
@@ -218,9 +218,9 @@ impl<D: Database> Commuting<'_, D> {
     }
 }
 
-impl<D: Database> World<D> {
+impl World {
     /// A choice with the text that it sends or goes on with.
-    pub(super) fn describe_fully(&self, choice: Choice) -> String {
+    pub(crate) fn describe_fully(&self, choice: Choice) -> String {
         let asked = match choice {
             Choice::Step(process, request) => Some((usize::from(process.0), request.0)),
             Choice::Resume(session) => {
@@ -239,7 +239,7 @@ impl<D: Database> World<D> {
     }
 
     /// Everything that the fingerprint is made of: the digest of each part, and the part for a person.
-    pub(super) fn parts(&self) -> Parts {
+    pub(crate) fn parts(&self) -> Parts {
         let mut parts = self.db.parts();
         let mut add = |part: String| {
             let mut digest = Digest::new(0);
@@ -270,14 +270,14 @@ fn grown(alone: &Footprint, behind: &Footprint) -> Option<u64> {
 }
 
 /// What is in one state and not in the other.
-pub(super) fn only(here: &Parts, there: &Parts) -> Vec<String> {
+pub(crate) fn only(here: &Parts, there: &Parts) -> Vec<String> {
     let missing = |part: &&(u128, String)| !there.iter().any(|other| other.0 == part.0);
     let parts = here.iter().filter(missing);
     parts.map(|(_, text)| text.clone()).collect()
 }
 
 /// Two descriptions from the place on where they differ.
-pub(super) fn difference(one: &[String], other: &[String]) -> String {
+pub(crate) fn difference(one: &[String], other: &[String]) -> String {
     let (one, other) = (one.join("; "), other.join("; "));
     let same = one.bytes().zip(other.bytes()).take_while(|(a, b)| a == b);
     let from = same.count().saturating_sub(150);

@@ -3,15 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rowlock_engine::database::BoxedEngine;
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
 
-use super::check::{Checks, End};
-use super::error::ExploreError;
-use super::hash::mix;
-use super::symmetry::Symmetry;
-use super::world::{Flaw, World};
-use crate::database::{Database, Matters};
+use crate::error::ExploreError;
+use crate::property::check::{Checks, End};
+use crate::reduction::symmetry::Symmetry;
+use crate::state::global::{Flaw, World};
+use crate::state::hash::mix;
+use rowlock_engine::database::Matters;
 
 /// What all interleavings together come to.
 #[derive(Clone, Debug, Default)]
@@ -48,7 +49,7 @@ impl Survey {
     }
 }
 
-impl<D: Database> World<D> {
+impl World {
     /// What a state in which nothing is left to do comes to. Histories are left out: their numbers
     /// depend on the order of the search.
     pub(crate) fn outcome_hash(&mut self) -> u128 {
@@ -65,7 +66,7 @@ impl<D: Database> World<D> {
 
     /// What `look` sees of the server if the order of rows and the time do not count as long as nobody has
     /// seen them.
-    pub(super) fn as_seen<R>(&mut self, look: impl FnOnce(&mut D) -> R) -> R {
+    pub(crate) fn as_seen<R>(&mut self, look: impl FnOnce(&mut BoxedEngine) -> R) -> R {
         let (order, clock) = (self.db.row_order(), self.db.clock());
         if order == Matters::Watched {
             self.db.set_row_order(Matters::IfSeen);
@@ -95,7 +96,7 @@ pub(crate) struct Outcomes {
 
 impl Outcomes {
     /// Hashes of the present end as in [`Survey::terminal`] and [`Survey::exact`].
-    pub(crate) fn of<D: Database>(&mut self, world: &mut World<D>) -> (u128, u128) {
+    pub(crate) fn of(&mut self, world: &mut World) -> (u128, u128) {
         let state = (world.fingerprint(), world.db.rules_version());
         let known = self.known.entry(state);
         *known.or_insert_with(|| (Symmetry::outcome(world), world.outcome_hash()))
@@ -107,8 +108,8 @@ const DEPTH_MAX: usize = 100;
 
 /// Runs every interleaving from beginning to end, without remembering any state: slow, and an
 /// independent judge of the search.
-pub(crate) struct Enumeration<'a, D> {
-    pub(crate) world: &'a mut World<D>,
+pub(crate) struct Enumeration<'a> {
+    pub(crate) world: &'a mut World,
     pub(crate) checks: &'a mut Checks,
     /// Steps after which it gives up.
     pub(crate) transitions_max: u64,
@@ -117,7 +118,7 @@ pub(crate) struct Enumeration<'a, D> {
     pub(crate) path: Vec<Choice>,
 }
 
-impl<D: Database> Enumeration<'_, D> {
+impl Enumeration<'_> {
     /// All runs from the present state; `None` if there are too many.
     pub(crate) fn run(mut self) -> Result<Option<Survey>, ExploreError> {
         let found = loop {
@@ -185,7 +186,7 @@ impl<D: Database> Enumeration<'_, D> {
         // A state in which a property is violated is one like others.
         self.noted(|this| this.checks.state_behind(this.world, committed))?;
         let work = self.world.choices(&mut choices);
-        if !work && !World::<D>::may_advance(&choices) {
+        if !work && !World::may_advance(&choices) {
             self.survey.states += 1;
             let (hash, exact) = self.outcomes.of(self.world);
             self.survey.exact.insert(exact);

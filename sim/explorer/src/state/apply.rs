@@ -4,17 +4,17 @@ use rowlock_model::ErrorClass;
 use rowlock_model::schedule::{Choice, Loss, ProcessId, SessionId};
 use rowlock_model::verdict::Unsupported;
 
-use super::error::ExploreError;
-use super::footprints::{Fault, Own};
-use super::trie::{Action, NodeId};
-use super::world::{
+use super::global::{
     Budget, Client, Flaw, Line, Phase, Process, World, broken, open_session, terminated,
 };
-use crate::database::{Answer, Database, Footprint, Internal, Progress, Request, Submitted};
-use crate::host::{Event, Given};
-use crate::trace::{Detail, Tracer};
+use super::trie::{Action, NodeId};
+use crate::error::ExploreError;
+use crate::reduction::footprints::{Fault, Own};
+use crate::runtime::{Event, Given};
+use rowlock_engine::database::{Answer, Footprint, Internal, Progress, Request, Submitted};
+use rowlock_engine::trace::{Detail, Tracer};
 
-impl<D: Database> World<D> {
+impl World {
     /// Carries out a choice that [`choices`](World::choices) listed.
     #[inline]
     pub(crate) fn apply(&mut self, choice: Choice) -> Result<(), Flaw> {
@@ -38,7 +38,7 @@ impl<D: Database> World<D> {
 
     /// Whether somebody keeps the statements of a run, or the rows that they read and write.
     #[inline]
-    pub(super) fn is_audited(&self) -> bool {
+    pub(crate) fn is_audited(&self) -> bool {
         self.detail != Detail::Nothing
     }
 
@@ -106,7 +106,7 @@ impl<D: Database> World<D> {
     }
 
     /// Notes that the present choice depends on an object of the explorer and changes it.
-    pub(super) fn touch(&mut self, object: Own) {
+    pub(crate) fn touch(&mut self, object: Own) {
         if self.tracking {
             self.touched.push(object.name());
         }
@@ -345,7 +345,7 @@ impl<D: Database> World<D> {
 
     /// Whether somebody looks at events.
     #[inline]
-    pub(super) fn is_watched(&self) -> bool {
+    pub(crate) fn is_watched(&self) -> bool {
         self.recording || !self.monitors.is_empty()
     }
 
@@ -403,7 +403,7 @@ impl<D: Database> World<D> {
     ) -> Unsupported {
         let node = self.node(process);
         let sql = match node.find(request).map(|(at, _)| node.ask(at)) {
-            Some(crate::host::Ask::Exec(_, sql, _) | crate::host::Ask::Batch(_, sql)) => {
+            Some(crate::runtime::Ask::Exec(_, sql, _) | crate::runtime::Ask::Batch(_, sql)) => {
                 Some(sql.clone())
             }
             _ => None,
@@ -506,7 +506,7 @@ impl<D: Database> World<D> {
         Ok(())
     }
 
-    pub(super) fn end_process(&mut self, process: usize, phase: Phase) {
+    pub(crate) fn end_process(&mut self, process: usize, phase: Phase) {
         let old = self.processes[process];
         let node = NodeId::NONE;
         self.set_process(

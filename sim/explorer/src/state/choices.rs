@@ -2,9 +2,9 @@
 
 use rowlock_model::schedule::{Choice, Loss, ProcessId, RequestId, SessionId};
 
+use super::global::{Client, Phase, World};
 use super::trie::Action;
-use super::world::{Client, Phase, World};
-use crate::database::{Database, Internal};
+use rowlock_engine::database::Internal;
 
 /// How long after a deadline the clock also stops, in microseconds: far enough that `<` and `<=`
 /// agree and that a live server can be shown the same, near enough that nothing else is due.
@@ -33,7 +33,7 @@ pub(crate) fn is_fault(choice: Choice) -> bool {
     )
 }
 
-impl<D: Database> World<D> {
+impl World {
     /// Appends every choice that the present state allows, in a fixed order. Returns whether one
     /// of them carries work forward.
     pub(crate) fn choices(&mut self, out: &mut Vec<Choice>) -> bool {

@@ -2,19 +2,18 @@
 
 use std::sync::Arc;
 
-use super::error::ExploreError;
-use super::footprints::Own;
+use super::global::{Client, Flaw, Line, Phase, Process, Timer, World, open_session};
 use super::trie::{Action, NodeId, Pending, Viewer};
-use super::world::{Client, Flaw, Line, Phase, Process, Timer, World, open_session};
-use crate::database::Database;
-use crate::host::{Event, Finish};
+use crate::error::ExploreError;
+use crate::reduction::footprints::Own;
+use crate::runtime::{Event, Finish};
 
 /// Rounds of a step function without a request after which it counts as spinning.
 const EMPTY_ROUNDS_MAX: u32 = 1_000;
 
-impl<D: Database> World<D> {
+impl World {
     /// A process is told something.
-    pub(super) fn deliver(&mut self, process: usize, event: Event) -> Result<(), Flaw> {
+    pub(crate) fn deliver(&mut self, process: usize, event: Event) -> Result<(), Flaw> {
         let World {
             db,
             tries,
@@ -52,7 +51,7 @@ impl<D: Database> World<D> {
 
     /// A process has come to rest at `node`: sessions are closed, sleeps begin, a next round does.
     #[inline(always)]
-    pub(super) fn enter(&mut self, process: usize, node: NodeId) -> Result<(), Flaw> {
+    pub(crate) fn enter(&mut self, process: usize, node: NodeId) -> Result<(), Flaw> {
         match self.rest_calmly(process, node) {
             true => Ok(()),
             false => self.enter_rounds(process, node),

@@ -6,20 +6,21 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::database::BoxedEngine;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::{Bounds, Unsupported};
 use rowlock_model::{DbError, ErrorClass, Isolation};
 
-use super::error::ExploreError;
-use super::footprints::Own;
 use super::hash::mix;
-use super::history::History;
-use super::monitor::NumberedMonitor;
-use super::program::ProcessSpec;
-use super::serial::Serial;
 use super::trie::{NodeId, Trie, Viewer};
-use crate::database::{Answer, Database, Mark, Memory, Progress, Request};
-use crate::trace::{Detail, Trace};
+use crate::error::ExploreError;
+use crate::program::ProcessSpec;
+use crate::property::dependency_graph::History;
+use crate::property::monitor::NumberedMonitor;
+use crate::property::serializability::Serial;
+use crate::reduction::footprints::Own;
+use rowlock_engine::database::{Answer, Mark, Memory, Progress, Request};
+use rowlock_engine::trace::{Detail, Trace};
 
 /// How far a process is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,7 +130,7 @@ pub(crate) enum Flaw {
 
 impl Flaw {
     /// Something is not modelled that is no statement.
-    pub(super) fn not_modelled(what: String) -> Flaw {
+    pub(crate) fn not_modelled(what: String) -> Flaw {
         Flaw::Unsupported(Unsupported {
             what,
             sql: None,
@@ -199,8 +200,8 @@ pub(crate) struct Rules {
 }
 
 /// The world.
-pub(crate) struct World<D> {
-    pub(crate) db: D,
+pub(crate) struct World {
+    pub(crate) db: BoxedEngine,
     pub(crate) actors: Vec<Actor>,
     pub(crate) tries: Vec<Trie>,
     pub(crate) processes: Vec<Process>,
@@ -213,27 +214,27 @@ pub(crate) struct World<D> {
     pub(crate) occurred: Vec<bool>,
     pub(crate) rules: Rules,
     /// Number of the server's session that is session 0 here; set-up may have used some.
-    pub(super) base: u8,
-    pub(super) late: Vec<Request>,
+    pub(crate) base: u8,
+    pub(crate) late: Vec<Request>,
     journal: Vec<Old>,
     old_processes: Vec<Was<Process>>,
     old_lines: Vec<Was<Line>>,
     hash: u128,
     /// The hash of the state of each process, whoever is in it; times the factor of its place it is
     /// a part of the hash.
-    pub(super) process_hashes: Vec<u128>,
+    pub(crate) process_hashes: Vec<u128>,
     factors: Vec<u128>,
     /// The part of each session in the hash.
     line_hashes: Vec<u128>,
     /// Whether the hash follows what processes do. Nobody looks at it where states are not counted.
     pub(crate) is_hashed: bool,
     /// How many sessions have lost their client, or their client them.
-    pub(super) adrift: usize,
+    pub(crate) adrift: usize,
     /// A time with its part in the fingerprint.
     now_hash: (i64, u128),
     /// Every process was declared with one session.
     one_each: bool,
-    pub(super) happened: Happened,
+    pub(crate) happened: Happened,
     /// Whether [`Happened::answer`] is wanted.
     pub(crate) recording: bool,
     /// Statements given to the server so far.
@@ -244,23 +245,23 @@ pub(crate) struct World<D> {
     /// Somebody has seen who is who: workers may not be exchanged.
     pub(crate) tells_apart: bool,
     /// A process has looked at its clock, and the server knows.
-    pub(super) tells_time: bool,
+    pub(crate) tells_time: bool,
     /// Whether [`World::take_footprint`] is wanted.
     pub(crate) tracking: bool,
     /// What the server may remember while states are searched.
     pub(crate) memory: Memory,
     /// Objects of the explorer that the last choice touched.
-    pub(super) touched: Vec<u64>,
-    pub(super) internals: Vec<crate::database::Internal>,
+    pub(crate) touched: Vec<u64>,
+    pub(crate) internals: Vec<rowlock_engine::database::Internal>,
     /// What was committed so far, if somebody asks whether it is serializable.
-    pub(crate) serial: Option<Box<Serial<D>>>,
+    pub(crate) serial: Option<Box<Serial>>,
     /// Who read and wrote what, if somebody asks for anomalies.
     pub(crate) history: Option<Box<History>>,
     /// Whether a process that is done must not leave anything behind.
     pub(crate) no_leak: bool,
     /// How much the server is asked to tell of each step, and what it has told of the last one.
-    pub(super) detail: Detail,
-    pub(super) traces: Vec<(SessionId, Trace)>,
+    pub(crate) detail: Detail,
+    pub(crate) traces: Vec<(SessionId, Trace)>,
 }
 
 /// Whether processes got in each other's way at all: one waited, was refused, or read or wrote what
@@ -269,7 +270,7 @@ pub(crate) struct World<D> {
 pub(crate) struct Contention {
     pub(crate) found: bool,
     /// Objects written on the present path, with the process that did it.
-    pub(super) writers: Vec<(u64, u8)>,
+    pub(crate) writers: Vec<(u64, u8)>,
 }
 
 const PROCESS: u64 = 1;
@@ -281,15 +282,15 @@ const NOW: u64 = 6;
 /// The server's fingerprint is a sum of hashes as the world's is; the factor keeps them apart.
 const SERVER: u128 = 0x9e37_79b9_7f4a_7c15_d6e8_feb8_6659_fd93;
 
-impl<D: Database> World<D> {
+impl World {
     /// Opens the sessions of all processes in the order of declaration.
     pub(crate) fn new(
-        mut db: D,
+        mut db: BoxedEngine,
         specs: &[ProcessSpec],
         bounds: &Bounds,
         monitors: Vec<Box<dyn NumberedMonitor>>,
         prompt_notice: bool,
-    ) -> Result<World<D>, Flaw> {
+    ) -> Result<World, Flaw> {
         let mut actors = Vec::new();
         let mut tries = Vec::new();
         for spec in specs {
@@ -408,7 +409,7 @@ impl<D: Database> World<D> {
         Ok(())
     }
 
-    pub(super) fn viewer(&self, process: usize) -> Viewer {
+    pub(crate) fn viewer(&self, process: usize) -> Viewer {
         let actor = &self.actors[process];
         Viewer {
             process,
@@ -419,18 +420,18 @@ impl<D: Database> World<D> {
 
     /// The number of a session in the server.
     #[inline]
-    pub(super) fn server_id(&self, line: usize) -> SessionId {
+    pub(crate) fn server_id(&self, line: usize) -> SessionId {
         SessionId(self.base + line as u8)
     }
 
     /// A session of the server as numbered here.
-    pub(super) fn line_of(&self, session: SessionId) -> usize {
+    pub(crate) fn line_of(&self, session: SessionId) -> usize {
         usize::from(session.0 - self.base)
     }
 
     /// Where the sessions of a process are among those of all; others may lie between them.
     #[inline]
-    pub(super) fn lines_around(&self, process: usize) -> std::ops::Range<usize> {
+    pub(crate) fn lines_around(&self, process: usize) -> std::ops::Range<usize> {
         match self.has_one_each() {
             true => process..process + 1,
             false => 0..self.lines.len(),
@@ -440,7 +441,7 @@ impl<D: Database> World<D> {
     /// The session that a process knows by its local number: the newest one, since a lost session
     /// of the harness is replaced.
     #[inline]
-    pub(super) fn line(&self, process: usize, local: u16) -> usize {
+    pub(crate) fn line(&self, process: usize, local: u16) -> usize {
         if local == 0 && self.has_one_each() {
             return process;
         }
@@ -598,12 +599,12 @@ impl<D: Database> World<D> {
     /// Whether every process has the one session that it was declared with: then both have the same
     /// number.
     #[inline]
-    pub(super) fn has_one_each(&self) -> bool {
+    pub(crate) fn has_one_each(&self) -> bool {
         self.one_each && self.lines.len() == self.actors.len()
     }
 
     /// The fingerprint around a server's, with processes and sessions under other numbers.
-    pub(super) fn fingerprint_numbered(&self, server: u128, process: &[u8], line: &[u8]) -> u128 {
+    pub(crate) fn fingerprint_numbered(&self, server: u128, process: &[u8], line: &[u8]) -> u128 {
         let now = self.db.now_micros();
         let shown = self.shown(now);
         let mut sum = self.hash.wrapping_add(match self.now_hash.0 == shown {
@@ -674,7 +675,7 @@ impl<D: Database> World<D> {
     }
 
     #[inline(always)]
-    pub(super) fn set_process(&mut self, at: usize, new: Process) {
+    pub(crate) fn set_process(&mut self, at: usize, new: Process) {
         let before = self.process_hashes[at];
         self.old_processes.push(Was {
             at,
@@ -691,7 +692,7 @@ impl<D: Database> World<D> {
     }
 
     #[inline(always)]
-    pub(super) fn set_line(&mut self, at: usize, new: Line) {
+    pub(crate) fn set_line(&mut self, at: usize, new: Line) {
         let (old, before) = (self.lines[at], self.line_hashes[at]);
         if old != new {
             let hash = new.hash(at);
@@ -708,7 +709,7 @@ impl<D: Database> World<D> {
         }
     }
 
-    pub(super) fn add_line(&mut self, line: Line) {
+    pub(crate) fn add_line(&mut self, line: Line) {
         self.touch(Own::Sessions);
         self.journal.push(Old::LineAdded);
         let hash = line.hash(self.lines.len());
@@ -717,7 +718,7 @@ impl<D: Database> World<D> {
         self.lines.push(line);
     }
 
-    pub(super) fn set_timers(&mut self, timers: Vec<Timer>) {
+    pub(crate) fn set_timers(&mut self, timers: Vec<Timer>) {
         if timers != self.timers {
             self.touch(Own::Time);
             let old = std::mem::replace(&mut self.timers, timers);
@@ -726,12 +727,12 @@ impl<D: Database> World<D> {
     }
 
     #[inline(always)]
-    pub(super) fn set_budget(&mut self, new: Budget) {
+    pub(crate) fn set_budget(&mut self, new: Budget) {
         self.rehash(self.budget.hash(), new.hash());
         self.budget = new;
     }
 
-    pub(super) fn set_monitor(&mut self, at: usize, new: u32) {
+    pub(crate) fn set_monitor(&mut self, at: usize, new: u32) {
         let old = self.monitor_states[at];
         if old != new {
             self.journal.push(Old::Monitor(at as u8, old));
@@ -744,7 +745,7 @@ impl<D: Database> World<D> {
 
 impl Timer {
     /// Its hash as that of a process with the number `process`.
-    pub(super) fn hash(&self, process: u8, now_micros: i64) -> u128 {
+    pub(crate) fn hash(&self, process: u8, now_micros: i64) -> u128 {
         let who = u64::from(process) << 32 | u64::from(self.request);
         mix(TIMER, who, (self.due - now_micros) as u64)
     }
@@ -759,7 +760,7 @@ impl Process {
 }
 
 impl Line {
-    pub(super) fn open(process: usize, local: u16) -> Line {
+    pub(crate) fn open(process: usize, local: u16) -> Line {
         Line {
             process: process as u8,
             local,
@@ -770,7 +771,7 @@ impl Line {
     }
 
     #[inline]
-    pub(super) fn hash(&self, at: usize) -> u128 {
+    pub(crate) fn hash(&self, at: usize) -> u128 {
         let owner = u64::from(self.process) << 16 | u64::from(self.local);
         let client = owner << 8 | self.client as u64;
         let number = |request: Option<u32>| request.map_or(0, |r| u64::from(r) + 1);
@@ -800,8 +801,8 @@ impl Budget {
 }
 
 /// Opens a session of a process, by its number there: it is named as schedules name it.
-pub(super) fn open_session(
-    db: &mut impl Database,
+pub(crate) fn open_session(
+    db: &mut BoxedEngine,
     actor: &Actor,
     local: u16,
 ) -> Result<SessionId, Flaw> {
@@ -828,7 +829,7 @@ pub(super) fn open_session(
 }
 
 /// What a client is told when it uses a connection that the server ended.
-pub(super) fn terminated() -> DbError {
+pub(crate) fn terminated() -> DbError {
     DbError::postgres(
         "57P01",
         "terminating connection due to administrator command",
@@ -836,6 +837,6 @@ pub(super) fn terminated() -> DbError {
 }
 
 /// What a client is told when the connection breaks.
-pub(super) fn broken() -> DbError {
+pub(crate) fn broken() -> DbError {
     DbError::connection_lost("the connection is lost")
 }

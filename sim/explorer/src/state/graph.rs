@@ -116,7 +116,7 @@ impl Graph {
         (self.spans.capacity() * 16 + self.to.capacity() * 4 + self.choices.capacity() * 8) as u64
     }
 
-    pub(super) fn edges(&self, state: u32) -> impl Iterator<Item = (u32, Choice)> + '_ {
+    pub(crate) fn edges(&self, state: u32) -> impl Iterator<Item = (u32, Choice)> + '_ {
         let (start, len) = self.spans.get(state as usize).copied().unwrap_or((0, 0));
         let range = start as usize..start as usize + len as usize;
         range.map(|at| (self.to[at], Choice::from(self.choices[at])))
@@ -159,7 +159,7 @@ impl Graph {
         paths.first().copied()
     }
 
-    pub(super) fn states(&self) -> usize {
+    pub(crate) fn states(&self) -> usize {
         let last = self.to.iter().copied().max().unwrap_or(0) as usize;
         self.spans.len().max(last + 1)
     }

@@ -54,7 +54,7 @@ mod tests {
     use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 
     use super::*;
-    use crate::explore::graph::Packed;
+    use crate::state::graph::Packed;
 
     fn graph(edges: &[(u32, u32)]) -> Graph {
         let mut graph = Graph::default();

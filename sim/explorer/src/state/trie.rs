@@ -19,9 +19,9 @@ use std::sync::Arc;
 use rowlock_model::Dialect;
 use rustc_hash::FxHashMap;
 
-use super::error::ExploreError;
-use crate::database::{Request, StatementId};
-use crate::host::{Ask, Event, Finish, Given, Label, Live, Note, Observed, Program, Rest};
+use crate::error::ExploreError;
+use crate::runtime::{Ask, Event, Finish, Given, Label, Live, Note, Observed, Program, Rest};
+use rowlock_engine::database::{Request, StatementId};
 
 /// A node: one history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -471,7 +471,7 @@ impl Node {
     }
 }
 
-pub(super) fn describe_ask(ask: &Ask) -> String {
+pub(crate) fn describe_ask(ask: &Ask) -> String {
     match ask {
         Ask::Exec(_, sql, args) if args.is_empty() => sql.to_string(),
         Ask::Exec(_, sql, args) => {

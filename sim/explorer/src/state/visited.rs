@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn what_was_put_in_is_found_and_nothing_else() {
-        keeps_apart(5_000, |n| Key::from(super::super::mix(1, n, 2)));
+        keeps_apart(5_000, |n| Key::from(crate::state::hash::mix(1, n, 2)));
     }
 
     #[test]

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use rowlock_model::Value;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 
-use super::footprints::Own;
-use super::monitor::{Inspect, Remark, Seen, What};
-use super::world::{Flaw, Happened, World};
-use crate::database::Database;
+use super::global::{Flaw, Happened, World};
+use crate::property::monitor::{Inspect, Remark, Seen, What};
+use crate::reduction::footprints::Own;
 
-impl<D: Database> World<D> {
+impl World {
     /// Lets the monitors see what happened.
-    pub(super) fn watch(&mut self, choice: Choice) -> Result<(), Flaw> {
+    pub(crate) fn watch(&mut self, choice: Choice) -> Result<(), Flaw> {
         let happened = std::mem::take(&mut self.happened);
         let result = self.watch_all(choice, &happened);
         self.happened = happened;
@@ -62,7 +61,7 @@ impl<D: Database> World<D> {
     }
 
     /// The name of the step that a choice was about.
-    pub(super) fn label(&self, happened: &Happened) -> Option<Arc<str>> {
+    pub(crate) fn label(&self, happened: &Happened) -> Option<Arc<str>> {
         let (node, at) = happened.request?;
         let process = usize::from(happened.process?);
         let trie = &self.tries[self.actors[process].trie];
@@ -90,7 +89,7 @@ impl<D: Database> World<D> {
     }
 
     /// Lets the monitors judge a complete run.
-    pub(super) fn judge_end(&mut self) -> Result<(), Flaw> {
+    pub(crate) fn judge_end(&mut self) -> Result<(), Flaw> {
         for at in 0..self.monitors.len() {
             let remark = self.monitors[at].end(self.monitor_states[at]);
             self.judge(at, remark)?;

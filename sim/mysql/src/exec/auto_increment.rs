@@ -20,7 +20,7 @@ pub struct Numbers {
 
 impl Numbers {
     /// The number of a row that was not inserted is free again.
-    pub(super) fn take_back(&mut self) {
+    pub(crate) fn take_back(&mut self) {
         if let Some(last) = self.last.take()
             && !self.is_kept
         {
@@ -29,7 +29,7 @@ impl Numbers {
     }
 
     /// How many have to be reserved before one can be drawn.
-    pub(super) fn missing(&self) -> Option<i64> {
+    pub(crate) fn missing(&self) -> Option<i64> {
         // `AUTO_INC_DEFAULT_NB_MAX_BITS` of the servers.
         const MOST_BITS: u32 = 16;
         let count = match (self.reservations, self.rows) {
@@ -39,13 +39,13 @@ impl Numbers {
         (self.next >= self.end).then_some(count)
     }
 
-    pub(super) fn reserve(&mut self, first: i64, count: i64) {
+    pub(crate) fn reserve(&mut self, first: i64, count: i64) {
         self.next = first;
         self.end = first + count;
         self.reservations += 1;
     }
 
-    pub(super) fn draw(&mut self) -> i64 {
+    pub(crate) fn draw(&mut self) -> i64 {
         let number = self.next;
         self.next += 1;
         self.last = Some(number);
@@ -53,7 +53,7 @@ impl Numbers {
     }
 
     /// A row brings its own number.
-    pub(super) fn pass(&mut self, number: i64) {
+    pub(crate) fn pass(&mut self, number: i64) {
         if self.end > 0 && number >= self.next {
             self.next = number + 1;
         }

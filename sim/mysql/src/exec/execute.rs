@@ -5,24 +5,24 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
 
-use super::database::InnoDb;
-use super::errors;
 use super::handler::{Facts, Handler};
-use super::metadata::MetaMode;
 use super::program::Within;
-use super::run::Run;
-use super::statement::{Halt, Planned, halt};
-use rowlock_loose::errors::sentence;
-use rowlock_loose::plan::TableUse;
-use rowlock_loose::run::Executor;
-use rowlock_loose::storage::Stop;
+use crate::database::InnoDb;
+use crate::errors;
+use crate::lock::mdl::MetaMode;
+use crate::session::statement::{Halt, Planned, halt};
+use crate::storage::journal::Run;
+use rowlock_sql_mysql_sqlite::errors::sentence;
+use rowlock_sql_mysql_sqlite::exec::Executor;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::plan::TableUse;
 
 /// The tables that a statement uses, and how they are locked.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tables<'t> {
-    pub(super) own: &'t [(Arc<str>, MetaMode)],
+pub(crate) struct Tables<'t> {
+    pub(crate) own: &'t [(Arc<str>, MetaMode)],
     /// Those of its triggers and functions.
-    pub(super) of_programs: &'t [(Arc<str>, MetaMode)],
+    pub(crate) of_programs: &'t [(Arc<str>, MetaMode)],
 }
 
 impl Tables<'_> {
@@ -37,7 +37,7 @@ impl Tables<'_> {
 impl InnoDb {
     /// Runs something over the rows of the engine. Programs that it needs run in between: it stops where it
     /// calls one, and is run again up to there.
-    pub(super) fn execute<T>(
+    pub(crate) fn execute<T>(
         &mut self,
         session: SessionId,
         args: &[Value],
@@ -84,7 +84,7 @@ impl InnoDb {
     }
 
     /// A trigger or function may not change a table that the statement around it uses.
-    pub(super) fn check_tables_in_use(
+    pub(crate) fn check_tables_in_use(
         &self,
         planned: &Planned,
         within: &Within,

@@ -4,20 +4,20 @@ use rowlock_engine::trace::Trace;
 use rowlock_engine::uncommitted;
 use rowlock_model::Value;
 
-use super::errors;
 use super::handler::Handler;
-use super::run::Entry;
-use super::session::Waiting;
-use super::user_lock::UserRefused;
-use rowlock_engine::numbers;
-use rowlock_loose::errors::illegal_type;
-use rowlock_loose::expr::HostFunction;
-use rowlock_loose::storage::{Host, Stop};
-use rowlock_loose::temporal::cut;
+use crate::errors;
+use crate::lock::user_lock::UserRefused;
+use crate::session::state::Waiting;
+use crate::storage::journal::Entry;
+use rowlock_engine::server_ids;
+use rowlock_sql_mysql_sqlite::errors::illegal_type;
+use rowlock_sql_mysql_sqlite::exec::storage::{Host, Stop};
+use rowlock_sql_mysql_sqlite::functions::temporal::cut;
+use rowlock_sql_mysql_sqlite::plan::expr::HostFunction;
 
 /// The number by which a session is known to clients: `CONNECTION_ID()`.
-pub(super) fn connection_id(session: rowlock_model::schedule::SessionId) -> i64 {
-    numbers::INNODB_PROCESS.start + i64::from(session.0)
+pub(crate) fn connection_id(session: rowlock_model::schedule::SessionId) -> i64 {
+    server_ids::INNODB_PROCESS.start + i64::from(session.0)
 }
 
 impl Handler<'_> {
@@ -264,7 +264,7 @@ impl Handler<'_> {
                 self.store.world.trace.push(session, Trace::Draws(before));
                 let state = self.store.session_mut(session);
                 state.uuids += 1;
-                Value::text(numbers::timed_uuid(session, state.uuids))
+                Value::text(server_ids::timed_uuid(session, state.uuids))
             }
             F::Random
             | F::RandomInteger
@@ -321,7 +321,8 @@ impl Host for Handler<'_> {
     fn system_variable(&mut self, name: &str, global: bool) -> Result<Value, Stop> {
         self.once_value(|handler| {
             handler.store.reads_globals();
-            let value = super::variables::get(handler.store, handler.session, name, global)?;
+            let value =
+                crate::session::variables::get(handler.store, handler.session, name, global)?;
             Ok(value)
         })
     }

@@ -6,30 +6,30 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Row, Value};
 
-use super::access;
-use super::errors;
-use super::key::{Key, Part};
-use super::lock::{Mode, OnBusy, Refused, TableMode};
-use super::object::name;
-use super::position;
 use super::program::Invocation;
-use super::range::{self, Bound, KeyRange};
-use super::run::{Entry, Run, Scanning};
-use super::scan::{Found, Plan, ScanStop};
-use super::session::Waiting;
-use super::shape::Shape;
-use super::store::Store;
-use super::views::{self, Reader};
-use super::write::Obstacle;
+use super::row_ref;
+use crate::errors;
+use crate::lock::{Mode, OnBusy, Refused, TableMode};
+use crate::optimizer::access_path;
+use crate::optimizer::range::{self, Bound, KeyRange};
+use crate::session::state::Waiting;
+use crate::storage::journal::{Entry, Run, Scanning};
+use crate::storage::key::{Key, Part};
+use crate::storage::layout::Shape;
+use crate::storage::object::name;
+use crate::storage::scan::{Found, Plan, ScanStop};
+use crate::storage::store::Store;
+use crate::storage::write::Obstacle;
+use crate::utility::lock_views::{self, Reader};
 use rowlock_engine::trace::{Condition, Trace};
-use rowlock_loose::catalog::{ConflictAction, Table, VirtualTable};
-use rowlock_loose::plan::Upsert;
-use rowlock_loose::program::Firing;
-use rowlock_loose::query::{self, KeyOp, Strength};
-use rowlock_loose::storage::{
+use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table, VirtualTable};
+use rowlock_sql_mysql_sqlite::exec::storage::{
     Access, Candidate, Choice, Inserted, NewRow, Purpose, Scan, SourcePlan, Stop, Storage,
     StoredRow, Ties,
 };
+use rowlock_sql_mysql_sqlite::plan::Upsert;
+use rowlock_sql_mysql_sqlite::plan::program::Firing;
+use rowlock_sql_mysql_sqlite::plan::query::{self, KeyOp, Strength};
 
 /// What the engine has to know of the statement that runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl Handler<'_> {
         }
     }
 
-    pub(super) fn refused(&mut self, refused: Refused) -> Stop {
+    pub(crate) fn refused(&mut self, refused: Refused) -> Stop {
         match refused {
             Refused::Wait => {
                 self.waiting = Some(Waiting::Row);
@@ -125,7 +125,7 @@ impl Handler<'_> {
         }
     }
 
-    pub(super) fn obstacle(&mut self, obstacle: Obstacle, shape: &Shape, row: &[Value]) -> Stop {
+    pub(crate) fn obstacle(&mut self, obstacle: Obstacle, shape: &Shape, row: &[Value]) -> Stop {
         match obstacle {
             Obstacle::Refused(refused) => self.refused(refused),
             Obstacle::Changed => errors::record_changed(&shape.table.name).into(),
@@ -136,7 +136,7 @@ impl Handler<'_> {
         }
     }
 
-    pub(super) fn duplicate(&self, shape: &Shape, at: usize, row: &[Value]) -> DbError {
+    pub(crate) fn duplicate(&self, shape: &Shape, at: usize, row: &[Value]) -> DbError {
         let key = self.store.key_text(shape, at, row);
         let index = &shape.indexes[at].name;
         errors::duplicate(self.store.flavour, &shape.table.name, index, &key)
@@ -174,7 +174,7 @@ impl Handler<'_> {
     }
 
     /// How a scan is done through one index.
-    pub(super) fn plan_of(
+    pub(crate) fn plan_of(
         &mut self,
         scan: &Scan<'_>,
         access: &Access,
@@ -318,7 +318,7 @@ impl Handler<'_> {
     }
 
     /// A row of a table without its hidden columns.
-    pub(super) fn stored(&self, width: usize, key: Key, row: &Row) -> StoredRow<Key> {
+    pub(crate) fn stored(&self, width: usize, key: Key, row: &Row) -> StoredRow<Key> {
         let values = if row.len() > width {
             row[..width].into()
         } else {
@@ -337,13 +337,17 @@ impl Handler<'_> {
     }
 }
 
-fn is_unique_equality(shape: &Shape, index: usize, range: &super::range::KeyRange) -> bool {
+fn is_unique_equality(
+    shape: &Shape,
+    index: usize,
+    range: &crate::optimizer::range::KeyRange,
+) -> bool {
     let index = &shape.indexes[index];
     match range {
-        super::range::KeyRange::Exact(parts) => {
+        crate::optimizer::range::KeyRange::Exact(parts) => {
             let whole = parts.len() >= index.declared_columns && index.unique;
             (whole || parts.len() == index.columns.len())
-                && !parts.iter().any(super::key::Part::is_null)
+                && !parts.iter().any(crate::storage::key::Part::is_null)
         }
         _ => false,
     }
@@ -399,7 +403,7 @@ impl Storage for Handler<'_> {
         let store = &*self.store;
         let mut counted = Vec::new();
         let choice = self.run.once(|_| {
-            let (choice, tables) = access::choose(store, plan);
+            let (choice, tables) = access_path::choose(store, plan);
             counted = tables;
             Ok(Entry::Choice(choice))
         })?;
@@ -604,7 +608,7 @@ impl Storage for Handler<'_> {
         let entry = match self.run.replay() {
             Some(entry) => entry,
             None => {
-                if views::is_dictionary(&table.name)
+                if lock_views::is_dictionary(&table.name)
                     && self.store.flavour.dictionary_is_transactional()
                 {
                     self.join();
@@ -612,7 +616,7 @@ impl Storage for Handler<'_> {
                         self.store.open_view(self.session);
                     }
                 }
-                let rows = views::rows(
+                let rows = lock_views::rows(
                     self.store,
                     table,
                     Reader {
@@ -663,6 +667,6 @@ impl Storage for Handler<'_> {
 
     fn position(&self, table: &Arc<Table>, row: &StoredRow<Key>) -> Vec<u8> {
         let shape = self.shape(table);
-        position::of_row(&shape, row)
+        row_ref::of_row(&shape, row)
     }
 }

@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use rowlock_model::{Row, Value};
 
-use super::errors;
 use super::handler::Handler;
-use super::key::{Key, Pos};
-use super::lock::{Mode, OnBusy, Refused, Span};
-use super::run::Entry;
-use super::shape::Shape;
-use super::write::{Obstacle, Progress};
-use rowlock_loose::catalog::{ConflictAction, Table};
-use rowlock_loose::plan::{Upsert, UpsertTarget};
-use rowlock_loose::program::{Event, Firing};
-use rowlock_loose::storage::{NewRow, Stop};
+use crate::errors;
+use crate::lock::{Mode, OnBusy, Refused, Span};
+use crate::storage::journal::Entry;
+use crate::storage::key::{Key, Pos};
+use crate::storage::layout::Shape;
+use crate::storage::write::{Obstacle, Progress};
+use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
+use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop};
+use rowlock_sql_mysql_sqlite::plan::program::{Event, Firing};
+use rowlock_sql_mysql_sqlite::plan::{Upsert, UpsertTarget};
 
 impl Handler<'_> {
     /// A new row with its hidden columns, and its automatic number filled in.
-    pub(super) fn complete(
+    pub(crate) fn complete(
         &mut self,
         shape: &Shape,
         row: &NewRow,
@@ -60,7 +60,7 @@ impl Handler<'_> {
     }
 
     /// Inserts a row, or gives what became of it before.
-    pub(super) fn insert_once(
+    pub(crate) fn insert_once(
         &mut self,
         shape: &Rc<Shape>,
         row: &Row,
@@ -77,7 +77,7 @@ impl Handler<'_> {
     }
 
     /// `REPLACE` of a table whose triggers see the rows that it deletes, one after the other.
-    pub(super) fn replace_with_triggers(
+    pub(crate) fn replace_with_triggers(
         &mut self,
         table: &Arc<Table>,
         shape: &Rc<Shape>,
@@ -114,7 +114,7 @@ impl Handler<'_> {
     }
 
     /// Whether a table has triggers for rows that are deleted.
-    pub(super) fn fires_on_delete(&self, table: &Table) -> bool {
+    pub(crate) fn fires_on_delete(&self, table: &Table) -> bool {
         let fires = |before| {
             let event = Event::Delete;
             let firing = Firing { before, event };
@@ -123,7 +123,7 @@ impl Handler<'_> {
         fires(true) || fires(false)
     }
 
-    pub(super) fn insert_live(
+    pub(crate) fn insert_live(
         &mut self,
         shape: &Rc<Shape>,
         row: &Row,

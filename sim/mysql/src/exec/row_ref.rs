@@ -4,13 +4,13 @@
 
 use rowlock_model::Value;
 
-use super::key::{Key, Part};
-use super::shape::Shape;
-use rowlock_loose::storage::StoredRow;
-use rowlock_loose::types::DeclaredType;
+use crate::storage::key::{Key, Part};
+use crate::storage::layout::Shape;
+use rowlock_sql_mysql_sqlite::exec::storage::StoredRow;
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 /// The place of a row.
-pub(super) fn of_row(shape: &Shape, row: &StoredRow<Key>) -> Vec<u8> {
+pub(crate) fn of_row(shape: &Shape, row: &StoredRow<Key>) -> Vec<u8> {
     let mut bytes = Vec::new();
     if shape.hidden_key {
         for part in row.id.0.iter() {

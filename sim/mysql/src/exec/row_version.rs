@@ -4,17 +4,17 @@
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Value};
 
-use super::key::{Key, Pos};
-use super::lock::{Granted, Mode, OnBusy, Refused, Span};
-use super::pause::Passed;
-use super::range::KeyRange;
-use super::records::Record;
-use super::scan::{Cursor, Found, Plan, ScanStop, Step, Taken};
-use super::store::Store;
+use crate::lock::pause::Passed;
+use crate::lock::{Granted, Mode, OnBusy, Refused, Span};
+use crate::optimizer::range::KeyRange;
+use crate::storage::key::{Key, Pos};
+use crate::storage::records::Record;
+use crate::storage::scan::{Cursor, Found, Plan, ScanStop, Step, Taken};
+use crate::storage::store::Store;
 
 impl Store {
     /// A semi-consistent read of a record that somebody has locked.
-    pub(super) fn show_committed(&mut self, plan: &Plan, range: &KeyRange, key: &Key) -> Step {
+    pub(crate) fn show_committed(&mut self, plan: &Plan, range: &KeyRange, key: &Key) -> Step {
         let record = self.records(plan.index_shape().id).get(key);
         let committed = record.and_then(Record::committed);
         let Some(version) = committed.filter(|v| !v.deleted) else {
@@ -31,7 +31,7 @@ impl Store {
     }
 
     /// The row of a secondary record that is locked.
-    pub(super) fn look_up(
+    pub(crate) fn look_up(
         &mut self,
         session: SessionId,
         plan: &Plan,
@@ -108,7 +108,7 @@ impl Store {
 
     /// Looks at one place without locking: the version that the read view sees, or the newest one
     /// at READ UNCOMMITTED.
-    pub(super) fn look_consistently(
+    pub(crate) fn look_consistently(
         &mut self,
         session: SessionId,
         plan: &Plan,

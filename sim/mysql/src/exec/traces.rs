@@ -6,19 +6,19 @@
 use std::rc::Rc;
 
 use rowlock_engine::trace::{Condition, Search, Sees, Trace};
-use rowlock_loose::catalog::TableId;
-use rowlock_loose::storage::StoredRow;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Row};
+use rowlock_sql_mysql_sqlite::catalog::TableId;
+use rowlock_sql_mysql_sqlite::exec::storage::StoredRow;
 
 use super::handler::Handler;
-use super::key::{Key, Pos};
-use super::lock::OnBusy;
-use super::range::KeyRange;
-use super::run::Scanning;
-use super::scan::{At, Plan};
-use super::shape::IndexId;
-use super::store::Store;
+use crate::lock::OnBusy;
+use crate::optimizer::range::KeyRange;
+use crate::storage::journal::Scanning;
+use crate::storage::key::{Key, Pos};
+use crate::storage::layout::IndexId;
+use crate::storage::scan::{At, Plan};
+use crate::storage::store::Store;
 
 impl Scanning {
     /// Whether it would still come to a row with these values.
@@ -72,7 +72,7 @@ impl Scanning {
 
 impl Handler<'_> {
     /// Tells what a scan has done since it was told of last.
-    pub(super) fn trace_scan(
+    pub(crate) fn trace_scan(
         &mut self,
         number: usize,
         condition: Condition,
@@ -134,7 +134,7 @@ impl Handler<'_> {
 
 impl Store {
     /// A scan passes over the row of a record of an index, because somebody has locked it.
-    pub(super) fn trace_skipped(
+    pub(crate) fn trace_skipped(
         &mut self,
         session: SessionId,
         plan: &Plan,
@@ -161,7 +161,7 @@ impl Store {
     }
 
     /// The newest version of a row is about to be taken back.
-    pub(super) fn trace_undone(
+    pub(crate) fn trace_undone(
         &mut self,
         session: SessionId,
         table: TableId,

@@ -4,25 +4,25 @@ use std::rc::Rc;
 
 use rowlock_model::Row;
 
-use super::errors;
 use super::handler::Handler;
-use super::key::Key;
-use super::lock::Refused;
-use super::run::Entry;
-use super::shape::Shape;
-use super::write::Obstacle;
-use rowlock_loose::catalog::{ConflictAction, Table};
-use rowlock_loose::storage::{NewRow, Stop, StoredRow};
+use crate::errors;
+use crate::lock::Refused;
+use crate::storage::journal::Entry;
+use crate::storage::key::Key;
+use crate::storage::layout::Shape;
+use crate::storage::write::Obstacle;
+use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
+use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, StoredRow};
 
 impl Handler<'_> {
     /// The automatic number of the row written last is what the client is told, if none was drawn.
-    pub(super) fn note_number(&mut self, table: &Table, row: Option<&Row>) {
+    pub(crate) fn note_number(&mut self, table: &Table, row: Option<&Row>) {
         if let (Some(column), Some(row)) = (table.auto_increment(), row) {
             self.run.written_number = row[column].as_int();
         }
     }
 
-    pub(super) fn update_live(
+    pub(crate) fn update_live(
         &mut self,
         shape: &Rc<Shape>,
         row: &StoredRow<Key>,
@@ -69,7 +69,7 @@ impl Handler<'_> {
         }
     }
 
-    pub(super) fn delete_live(
+    pub(crate) fn delete_live(
         &mut self,
         shape: &Rc<Shape>,
         row: &StoredRow<Key>,

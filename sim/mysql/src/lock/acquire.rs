@@ -3,13 +3,13 @@
 use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 
-use super::super::key::Pos;
-use super::super::object::name;
-use super::super::records::Record;
-use super::super::shape::{IndexShape, Shape};
-use super::super::store::Store;
 use super::{Mode, RecordLock, RowWait, Span, TableMode, must_wait};
-use rowlock_loose::catalog::TableId;
+use crate::storage::key::Pos;
+use crate::storage::layout::{IndexShape, Shape};
+use crate::storage::object::name;
+use crate::storage::records::Record;
+use crate::storage::store::Store;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// What to do when a lock is not to be had at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,7 +192,7 @@ impl Store {
     }
 
     /// Gives a transaction an exclusive lock on a record that it holds implicitly.
-    pub(in super::super) fn hold_explicitly(
+    pub(crate) fn hold_explicitly(
         &mut self,
         holder: SessionId,
         table: TableId,
@@ -257,7 +257,7 @@ impl Store {
 
     /// Adds a lock to the end of a queue.
     #[expect(clippy::too_many_arguments, reason = "a lock is all of this")]
-    pub(in super::super) fn add_lock(
+    pub(crate) fn add_lock(
         &mut self,
         owner: SessionId,
         table: TableId,

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use rowlock_model::schedule::SessionId;
 
-use super::super::flavour::{Grants, TieBreak};
-use super::super::object::name;
-use super::super::store::Store;
 use super::acquire::waits_for;
 use super::{RecordLock, Refused, RowWait, must_wait};
+use crate::flavor::{Grants, TieBreak};
+use crate::storage::object::name;
+use crate::storage::store::Store;
 
 impl Store {
     /// The transactions that a waiting transaction waits for, in the order of the queue.

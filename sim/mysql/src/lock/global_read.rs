@@ -8,17 +8,17 @@
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Reply};
 
-use super::database::InnoDb;
-use super::errors;
-use super::metadata::MetaMode;
-use super::object::name;
-use super::run::Run;
-use super::session::Waiting;
-use super::statement::{Halt, metadata_halt};
-use super::store::Store;
+use super::mdl::MetaMode;
+use crate::database::InnoDb;
+use crate::errors;
+use crate::session::state::Waiting;
+use crate::session::statement::{Halt, metadata_halt};
+use crate::storage::journal::Run;
+use crate::storage::object::name;
+use crate::storage::store::Store;
 
 /// The lock that changes need.
-pub(super) const GLOBAL: &str = "GLOBAL\0";
+pub(crate) const GLOBAL: &str = "GLOBAL\0";
 
 /// The lock that commits of changes need.
 const COMMIT: &str = "COMMIT\0";
@@ -26,7 +26,7 @@ const COMMIT: &str = "COMMIT\0";
 impl Store {
     /// The sessions whose statements run and are in the way of a lock of the whole server. On MariaDB
     /// those that only read are not.
-    pub(super) fn in_way_of_read_lock(&self, session: SessionId) -> Vec<SessionId> {
+    pub(crate) fn in_way_of_read_lock(&self, session: SessionId) -> Vec<SessionId> {
         let reads_count = !self.flavour.is_mariadb();
         let runs = |other: &SessionId| {
             let flight = self.session(*other).flight.as_ref();
@@ -47,7 +47,7 @@ impl Store {
 
 impl InnoDb {
     /// `FLUSH TABLES WITH READ LOCK`, from its begin or from where it waited.
-    pub(super) fn lock_all_for_reading(
+    pub(crate) fn lock_all_for_reading(
         &mut self,
         session: SessionId,
         run: &mut Run,
@@ -66,7 +66,7 @@ impl InnoDb {
     }
 
     /// Ends such a lock.
-    pub(super) fn unlock_all(&mut self, session: SessionId) {
+    pub(crate) fn unlock_all(&mut self, session: SessionId) {
         if self.store.has_read_lock(session, GLOBAL) {
             self.store.unlock_metadata(session, COMMIT, true);
             self.store.unlock_metadata(session, GLOBAL, true);
@@ -74,7 +74,7 @@ impl InnoDb {
     }
 
     /// Changes may come at any time until the statement ends, or, if `explicit`, until `UNLOCK TABLES`.
-    pub(super) fn announce_changes(
+    pub(crate) fn announce_changes(
         &mut self,
         session: SessionId,
         explicit: bool,
@@ -87,7 +87,7 @@ impl InnoDb {
     }
 
     /// Before a statement uses tables: one that changes them waits until nobody keeps it from that.
-    pub(super) fn begin_use(
+    pub(crate) fn begin_use(
         &mut self,
         session: SessionId,
         changes: bool,
@@ -111,7 +111,7 @@ impl InnoDb {
     }
 
     /// After a statement that used tables.
-    pub(super) fn end_use(&mut self, session: SessionId, run: &mut Run) {
+    pub(crate) fn end_use(&mut self, session: SessionId, run: &mut Run) {
         let used = std::mem::take(&mut run.reads_tables);
         let changed = std::mem::take(&mut run.changes_tables);
         if !used || !self.store.is_asked_for(GLOBAL) {
@@ -126,7 +126,7 @@ impl InnoDb {
     }
 
     /// Before a transaction is committed that has changed something.
-    pub(super) fn begin_commit(&mut self, session: SessionId) -> Result<(), Halt> {
+    pub(crate) fn begin_commit(&mut self, session: SessionId) -> Result<(), Halt> {
         if self.store.trx(session).undo.is_empty() || !self.store.is_asked_for(COMMIT) {
             return Ok(());
         }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 
-use super::object::name;
-use super::store::Store;
+use crate::storage::object::name;
+use crate::storage::store::Store;
 use rowlock_engine::world::Digest;
 
 /// The modes of metadata locks.
@@ -116,12 +116,12 @@ pub struct Metadata {
 }
 
 /// The name of a lock of something that is no table.
-pub(super) fn of_kind(kind: &str, name: &str) -> Arc<str> {
+pub(crate) fn of_kind(kind: &str, name: &str) -> Arc<str> {
     format!("{kind}\0{name}").into()
 }
 
 /// What kind of thing a lock is of, and its name.
-pub(super) fn kind_and_name(lock: &str) -> (&str, &str) {
+pub(crate) fn kind_and_name(lock: &str) -> (&str, &str) {
     lock.split_once('\0').unwrap_or(("TABLE", lock))
 }
 
@@ -390,7 +390,7 @@ impl Store {
     }
 
     /// A cycle of waits for metadata and user locks through `session`. Waits for rows are not looked at.
-    pub(super) fn outer_cycle(&self, session: SessionId) -> Option<Vec<SessionId>> {
+    pub(crate) fn outer_cycle(&self, session: SessionId) -> Option<Vec<SessionId>> {
         let mut path = vec![session];
         self.outer_search(session, &mut path).then_some(path)
     }

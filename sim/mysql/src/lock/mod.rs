@@ -6,8 +6,13 @@
 
 mod acquire;
 mod deadlock;
+pub(crate) mod global_read;
+pub(crate) mod mdl;
+pub mod pause;
+pub(crate) mod ready;
 mod release;
 mod report;
+pub mod user_lock;
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -16,10 +21,10 @@ use rowlock_model::schedule::SessionId;
 
 pub use self::acquire::{Granted, OnBusy, Refused};
 pub use self::report::{ListedLock, mode_name};
-use super::key::Pos;
-use super::shape::IndexId;
+use crate::storage::key::Pos;
+use crate::storage::layout::IndexId;
 use rowlock_engine::world::Digest;
-use rowlock_loose::catalog::TableId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// The strength of a record lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

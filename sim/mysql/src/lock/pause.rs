@@ -16,16 +16,16 @@
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
 
-use super::handler::Handler;
-use super::key::Pos;
-use super::lock::{Mode, Span};
-use super::range::KeyRange;
-use super::records::Record;
-use super::scan::{At, Cursor, Plan, ScanStop};
-use super::session::Waiting;
-use super::shape::{IndexShape, Shape};
-use super::store::Store;
-use rowlock_loose::storage::Stop;
+use super::{Mode, Span};
+use crate::exec::handler::Handler;
+use crate::optimizer::range::KeyRange;
+use crate::session::state::Waiting;
+use crate::storage::key::Pos;
+use crate::storage::layout::{IndexShape, Shape};
+use crate::storage::records::Record;
+use crate::storage::scan::{At, Cursor, Plan, ScanStop};
+use crate::storage::store::Store;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 
 /// Past which pause a scan was let, until it has looked at what comes behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -41,7 +41,7 @@ pub enum Passed {
 
 impl Store {
     /// Whether statements pause before record locks.
-    pub(super) fn set_pauses(&mut self, pauses: bool) {
+    pub(crate) fn set_pauses(&mut self, pauses: bool) {
         self.pauses = pauses;
     }
 
@@ -49,7 +49,7 @@ impl Store {
     ///
     /// # Errors
     /// [`ScanStop::Paused`]: it pauses. The next call goes on.
-    pub(super) fn pause_before_place(
+    pub(crate) fn pause_before_place(
         &mut self,
         session: SessionId,
         plan: &Plan,
@@ -84,7 +84,7 @@ impl Store {
     ///
     /// # Errors
     /// [`ScanStop::Paused`]: it pauses. The next call goes on.
-    pub(super) fn pause_before_row(
+    pub(crate) fn pause_before_row(
         &mut self,
         session: SessionId,
         plan: &Plan,
@@ -103,7 +103,7 @@ impl Store {
     /// Whether a transaction has a lock on a record already, explicit or by having written it.
     fn holds(&mut self, session: SessionId, index: &IndexShape, pos: &Pos, mode: Mode) -> bool {
         let supremum = pos.is_supremum();
-        let holds = |lock: &super::lock::RecordLock| {
+        let holds = |lock: &super::RecordLock| {
             lock.owner == session && lock.covers(mode, Span::Record, supremum)
         };
         let wrote = match pos {
@@ -132,7 +132,7 @@ impl Handler<'_> {
     ///
     /// # Errors
     /// [`Stop::Wait`]: it pauses. The next run goes on from here.
-    pub(super) fn pause_before_insert(
+    pub(crate) fn pause_before_insert(
         &mut self,
         shape: &Shape,
         row: &rowlock_model::Row,
@@ -145,7 +145,7 @@ impl Handler<'_> {
         let values: Vec<String> = shape
             .shown(index, row)
             .iter()
-            .map(super::errors::shown)
+            .map(crate::errors::shown)
             .collect();
         let name = format!(
             "{}.{} ({})",

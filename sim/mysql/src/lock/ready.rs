@@ -2,13 +2,13 @@
 
 use rowlock_model::schedule::SessionId;
 
-use super::object::name;
-use super::session::Waiting;
-use super::store::Store;
+use crate::session::state::Waiting;
+use crate::storage::object::name;
+use crate::storage::store::Store;
 
 impl Store {
     /// Whether what a session waits for is to be had now.
-    pub(super) fn is_ready(&self, session: SessionId) -> bool {
+    pub(crate) fn is_ready(&self, session: SessionId) -> bool {
         let Some(flight) = &self.session(session).flight else {
             return false;
         };
@@ -30,20 +30,20 @@ impl Store {
     }
 
     /// Whether the timer of a session's wait goes off.
-    pub(super) fn is_due(&self, session: SessionId) -> bool {
+    pub(crate) fn is_due(&self, session: SessionId) -> bool {
         let now = self.now_unrecorded();
         let flight = self.session(session).flight.as_ref();
         flight.is_some_and(|flight| flight.until_micros.is_some_and(|until| until <= now))
     }
 
     /// Somebody has given a session that waits what it waits for, or has ended its wait.
-    pub(super) fn lets_go_on(&mut self, session: SessionId) {
+    pub(crate) fn lets_go_on(&mut self, session: SessionId) {
         self.world.footprint.write(name::READY);
         self.world.footprint.write(name::session(session));
     }
 
     /// A session that may have waited goes on, or ends.
-    pub(super) fn goes_on(&mut self, session: SessionId) {
+    pub(crate) fn goes_on(&mut self, session: SessionId) {
         self.world.footprint.write(name::READY);
         self.world.footprint.read(name::session(session));
         self.world.footprint.write(name::held(session));

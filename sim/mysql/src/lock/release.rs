@@ -3,14 +3,14 @@
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
 
-use super::super::flavour::Grants;
-use super::super::key::Pos;
-use super::super::object::name;
-use super::super::shape::{IndexId, IndexShape};
-use super::super::store::Store;
 use super::acquire::waits_for;
 use super::{Mode, RecordLock, Span, must_wait};
-use rowlock_loose::catalog::TableId;
+use crate::flavor::Grants;
+use crate::storage::key::Pos;
+use crate::storage::layout::{IndexId, IndexShape};
+use crate::storage::object::name;
+use crate::storage::store::Store;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 impl Store {
     /// Gives back all record and table locks of a transaction, in the reverse order of their first.
@@ -68,7 +68,7 @@ impl Store {
     }
 
     /// Grants what can be granted on a place after something was given back.
-    pub(in super::super) fn grant(&mut self, index: IndexId, pos: &Pos) {
+    pub(crate) fn grant(&mut self, index: IndexId, pos: &Pos) {
         while let Some(at) = self.next_grant(index, pos) {
             let lock = &mut self.queue_mut(index, pos)[at];
             lock.waiting = false;

@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
-use super::super::key::Pos;
-use super::super::shape::{IndexShape, Shape};
-use super::super::store::Store;
 use super::{Mode, RecordLock, Span};
+use crate::storage::key::Pos;
+use crate::storage::layout::{IndexShape, Shape};
+use crate::storage::store::Store;
 
 /// A lock as `performance_schema.data_locks` lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,12 +107,7 @@ impl Store {
         list
     }
 
-    pub(in super::super) fn lock_data(
-        &self,
-        shape: &Shape,
-        index: &IndexShape,
-        pos: &Pos,
-    ) -> (String, bool) {
+    pub(crate) fn lock_data(&self, shape: &Shape, index: &IndexShape, pos: &Pos) -> (String, bool) {
         let Pos::Record(key) = pos else {
             return ("supremum pseudo-record".to_owned(), false);
         };
@@ -164,7 +159,7 @@ impl Store {
             }
             Value::Timestamp(_) | Value::TimestampTz(_) | Value::Date(_) | Value::Time(_) => {
                 // The server shows the bytes in which it stores a point in time.
-                super::super::time::stored_time(value)
+                crate::storage::time::stored_time(value)
             }
             other => format!("{other:?}"),
         }

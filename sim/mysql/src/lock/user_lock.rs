@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 
-use super::object::name;
-use super::store::Store;
+use crate::storage::object::name;
+use crate::storage::store::Store;
 use rowlock_engine::world::Digest;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -143,7 +143,7 @@ impl Store {
     }
 
     /// A session waited for a user lock in vain: that would have closed a cycle.
-    pub(super) fn fail_user_wait(&mut self, session: SessionId) {
+    pub(crate) fn fail_user_wait(&mut self, session: SessionId) {
         if let Some(flight) = &mut self.session_mut(session).flight {
             Rc::make_mut(flight).run.innermost().user_deadlock = true;
         }

@@ -14,23 +14,25 @@
 use std::convert::Infallible;
 use std::hash::Hash;
 
-use super::flavour::Server;
 use super::range::{Bound, KeyRange, like_prefix, ranges};
-use super::shape::{IndexId, IndexShape, Shape};
-use super::store::Store;
-use super::usable::usable;
-use super::{cost, impossible, merge};
+use super::sargable::usable;
+use super::{cost, impossible_where, index_merge};
+use crate::flavor::Server;
+use crate::storage::layout::{IndexId, IndexShape, Shape};
+use crate::storage::store::Store;
 use rowlock_engine::world::Digest;
-use rowlock_loose::catalog::TableId;
-use rowlock_loose::expr::Expr;
-use rowlock_loose::query::{From, HintKind, Join, KeyOp, RangeEntry, RangeKind, SortBy, SortKey};
-use rowlock_loose::storage::{Access, Choice, Purpose, SourcePlan};
+use rowlock_sql_mysql_sqlite::catalog::TableId;
+use rowlock_sql_mysql_sqlite::exec::storage::{Access, Choice, Purpose, SourcePlan};
+use rowlock_sql_mysql_sqlite::plan::expr::Expr;
+use rowlock_sql_mysql_sqlite::plan::query::{
+    From, HintKind, Join, KeyOp, RangeEntry, RangeKind, SortBy, SortKey,
+};
 
 /// A way to read a table.
 #[derive(Clone, Debug)]
-pub(super) struct Candidate {
+pub(crate) struct Candidate {
     /// The index, by its position in the shape.
-    pub(super) index: usize,
+    pub(crate) index: usize,
     conditions: Vec<usize>,
     /// How many leading columns are equal to something.
     equalities: usize,
@@ -39,7 +41,7 @@ pub(super) struct Candidate {
     /// By equalities only (`ref`).
     by_equality: bool,
     /// How many rows the index has in that part.
-    pub(super) rows: usize,
+    pub(crate) rows: usize,
     /// What the way costs, if all its values are known.
     cost: Option<u64>,
 }
@@ -128,7 +130,7 @@ fn choose_anew(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<TableId>)
         order,
         access,
         sorted,
-        impossible: impossible::is_impossible(store, plan),
+        impossible: impossible_where::is_impossible(store, plan),
     }
 }
 
@@ -227,7 +229,7 @@ fn allowed(shape: &Shape, entry: &RangeEntry) -> (Vec<usize>, bool) {
 }
 
 /// The indexes that conditions bound.
-pub(super) fn candidates(
+pub(crate) fn candidates(
     store: &Store,
     shape: &Shape,
     entry: &RangeEntry,
@@ -453,7 +455,7 @@ fn table_access(
     if best.is_none()
         && !forced
         && !wants_order
-        && let Some(access) = merge::access(store, plan, entry, shape, all)
+        && let Some(access) = index_merge::access(store, plan, entry, shape, all)
     {
         return (access, false);
     }
@@ -595,7 +597,7 @@ fn single_range(shape: &Shape, way: &Candidate, bounds: &[Bound]) -> bool {
 }
 
 /// Whether an index has all columns of an entry that are read.
-pub(super) fn is_covered(shape: &Shape, index: &IndexShape, entry: &RangeEntry) -> bool {
+pub(crate) fn is_covered(shape: &Shape, index: &IndexShape, entry: &RangeEntry) -> bool {
     let _ = shape;
     let has = |column: usize| index.has_whole(column);
     (0..64).all(|bit| entry.used_columns & 1 << bit == 0 || (bit < 63 && has(bit)))

@@ -4,27 +4,27 @@
 //! 12 rows: from which number of rows on is another way taken? The servers add pages and rows up. What matters
 //! here is which of two ways is cheaper.
 
-use super::flavour::Server;
+use crate::flavor::Server;
 
 /// One way to read a part of a table.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Way {
+pub(crate) struct Way {
     /// Through the clustered index.
-    pub(super) clustered: bool,
+    pub(crate) clustered: bool,
     /// Each range is one key of a unique index.
-    pub(super) points: bool,
+    pub(crate) points: bool,
     /// Through an index that has all columns that are read.
-    pub(super) covering: bool,
+    pub(crate) covering: bool,
     /// A query by equalities only (`ref`).
-    pub(super) by_equality: bool,
+    pub(crate) by_equality: bool,
     /// How many rows are expected, at least one for each range.
-    pub(super) rows: u64,
+    pub(crate) rows: u64,
     /// How many ranges are read.
-    pub(super) ranges: u64,
+    pub(crate) ranges: u64,
 }
 
 /// What a way costs.
-pub(super) fn of_way(server: Server, way: Way) -> u64 {
+pub(crate) fn of_way(server: Server, way: Way) -> u64 {
     let Way { rows, ranges, .. } = way;
     let several = ranges.saturating_sub(1);
     match server {
@@ -65,7 +65,7 @@ pub(super) fn of_way(server: Server, way: Way) -> u64 {
 }
 
 /// What reading the whole table costs. With a limit MariaDB 10.11 reckons more, to use an index.
-pub(super) fn of_table(server: Server, rows: u64, limit: Option<u64>) -> u64 {
+pub(crate) fn of_table(server: Server, rows: u64, limit: Option<u64>) -> u64 {
     match server {
         Server::MariaDb1011 if limit.is_some_and(|limit| limit < rows) => 2_000 + 1_000 * rows,
         Server::MySql97 => 2_350 + 100 * rows,
@@ -75,7 +75,7 @@ pub(super) fn of_table(server: Server, rows: u64, limit: Option<u64>) -> u64 {
 }
 
 /// What reading a whole index costs that has all columns that are read. MariaDB 11.8 prefers any range.
-pub(super) fn of_covering_index(server: Server, clustered: bool, rows: u64) -> u64 {
+pub(crate) fn of_covering_index(server: Server, clustered: bool, rows: u64) -> u64 {
     match server {
         Server::MySql97 if clustered => 300 + 100 * rows,
         Server::MySql97 => 250 + 100 * rows,
@@ -85,7 +85,7 @@ pub(super) fn of_covering_index(server: Server, clustered: bool, rows: u64) -> u
 }
 
 /// What it costs to read an index in its order until `wanted` rows were found, if `matching` of `all` rows match.
-pub(super) fn of_ordered_index(server: Server, wanted: u64, matching: u64, all: u64) -> u64 {
+pub(crate) fn of_ordered_index(server: Server, wanted: u64, matching: u64, all: u64) -> u64 {
     let page = match server {
         Server::MySql97 | Server::MariaDb118 => 250,
         Server::MariaDb1011 => 1_000,
@@ -114,7 +114,7 @@ fn of_union(server: Server, parts: &[(bool, u64)]) -> u64 {
 
 /// Whether rows are found through several indexes: that is cheaper than the whole table, or than a whole index that
 /// has all columns, and finds fewer rows than there are.
-pub(super) fn merges(server: Server, parts: &[(bool, u64)], all: u64, covered: bool) -> bool {
+pub(crate) fn merges(server: Server, parts: &[(bool, u64)], all: u64, covered: bool) -> bool {
     let whole = match (server, covered) {
         (Server::MySql97, false) => 2_350 + 100 * all,
         (Server::MySql97, true) => 250 + 100 * all,
@@ -128,7 +128,7 @@ pub(super) fn merges(server: Server, parts: &[(bool, u64)], all: u64, covered: b
 
 /// Whether MySQL reads an index in its order for the sake of a limit, instead of sorting: `read` is what the rows cost
 /// that are to be sorted, `matching` of `all`; `repeated` is how many rows have the same key, in thousandths.
-pub(super) fn mysql_reads_in_order(
+pub(crate) fn mysql_reads_in_order(
     read: u64,
     limit: u64,
     matching: u64,

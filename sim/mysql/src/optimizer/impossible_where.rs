@@ -4,16 +4,16 @@
 //! in a column that takes none, a range of an indexed column with its ends the wrong way round. Then nothing
 //! is locked, not even the table.
 
-use super::key::Part;
 use super::range::{Bound, value_part};
-use super::shape::Shape;
-use super::store::Store;
-use super::usable::helps;
-use rowlock_loose::query::{KeyOp, RangeEntry, RangeKind};
-use rowlock_loose::storage::SourcePlan;
+use super::sargable::helps;
+use crate::storage::key::Part;
+use crate::storage::layout::Shape;
+use crate::storage::store::Store;
+use rowlock_sql_mysql_sqlite::exec::storage::SourcePlan;
+use rowlock_sql_mysql_sqlite::plan::query::{KeyOp, RangeEntry, RangeKind};
 
 /// Whether no row can pass the conditions of `WHERE` with constants.
-pub(super) fn is_impossible(store: &Store, plan: &SourcePlan<'_>) -> bool {
+pub(crate) fn is_impossible(store: &Store, plan: &SourcePlan<'_>) -> bool {
     let mut range = plan.source.range.iter().enumerate();
     range.any(|(number, entry)| {
         let RangeKind::Table(table) = &entry.kind else {
@@ -105,7 +105,7 @@ fn excludes(shape: &Shape, bounds: &[Bound], column: usize) -> bool {
 }
 
 /// Whether a value passes a condition.
-pub(super) fn passes(shape: &Shape, bound: &Bound, candidate: &Part) -> bool {
+pub(crate) fn passes(shape: &Shape, bound: &Bound, candidate: &Part) -> bool {
     let collation = shape.table.columns[bound.column].collation;
     if bound.op == KeyOp::Or {
         return bound.any_arm(|arm| passes(shape, arm, candidate));

@@ -6,20 +6,20 @@
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
-use super::access::{candidates, is_covered};
+use super::access_path::{candidates, is_covered};
 use super::cost;
-use super::handler::Handler;
 use super::range::{Bound, KeyRange};
-use super::run::Scanning;
-use super::scan::ScanStop;
-use super::shape::{IndexShape, Shape};
-use super::store::Store;
-use super::usable::helps;
-use rowlock_loose::query::{ArmCondition, KeyCondition, KeyOp, RangeKind};
-use rowlock_loose::storage::{Access, Purpose, Scan, SourcePlan, Stop};
+use super::sargable::helps;
+use crate::exec::handler::Handler;
+use crate::storage::journal::Scanning;
+use crate::storage::layout::{IndexShape, Shape};
+use crate::storage::scan::ScanStop;
+use crate::storage::store::Store;
+use rowlock_sql_mysql_sqlite::exec::storage::{Access, Purpose, Scan, SourcePlan, Stop};
+use rowlock_sql_mysql_sqlite::plan::query::{ArmCondition, KeyCondition, KeyOp, RangeKind};
 
 /// The way through several indexes to the rows of an entry, if the server takes it.
-pub(super) fn access(
+pub(crate) fn access(
     store: &Store,
     plan: &SourcePlan<'_>,
     entry: usize,
@@ -79,7 +79,7 @@ fn bounds_of(condition: usize, arm: &[ArmCondition], values: &[Value]) -> Vec<Bo
 
 impl Handler<'_> {
     /// The scans of the indexes through which the rows of a scan are found.
-    pub(super) fn parts(&mut self, scan: &Scan<'_>) -> Result<Vec<Scanning>, Stop> {
+    pub(crate) fn parts(&mut self, scan: &Scan<'_>) -> Result<Vec<Scanning>, Stop> {
         let mut parts = Vec::new();
         let [at] = scan.access.conditions[..] else {
             return Ok(parts);
@@ -106,7 +106,7 @@ impl Store {
     ///
     /// # Errors
     /// As [`scan_next`](Store::scan_next): called again, it goes on where it waited.
-    pub(super) fn gather(
+    pub(crate) fn gather(
         &mut self,
         session: SessionId,
         scan: &mut Scanning,

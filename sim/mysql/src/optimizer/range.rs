@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use rowlock_model::Value;
 use rust_decimal::Decimal;
 
-use super::impossible::passes;
-use super::key::{Key, Part};
-use super::shape::{IndexShape, Shape};
-use rowlock_loose::query::KeyOp;
-use rowlock_loose::types::{Collation, DeclaredType};
-use rowlock_loose::value::{as_datetime, as_float, number_of_text};
+use super::impossible_where::passes;
+use crate::storage::key::{Key, Part};
+use crate::storage::layout::{IndexShape, Shape};
+use rowlock_sql_mysql_sqlite::plan::query::KeyOp;
+use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
+use rowlock_sql_mysql_sqlite::value::{as_datetime, as_float, number_of_text};
 
 /// A part of an index.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -31,7 +31,7 @@ pub enum KeyRange {
 
 impl KeyRange {
     /// Whether a key lies behind the range, in its direction.
-    pub(super) fn is_past(&self, key: &Key, reverse: bool) -> bool {
+    pub(crate) fn is_past(&self, key: &Key, reverse: bool) -> bool {
         let bound = match self {
             KeyRange::All => return false,
             KeyRange::Exact(parts) => return !key.starts_with(parts),
@@ -54,7 +54,7 @@ impl KeyRange {
     }
 
     /// The lower end.
-    pub(super) fn low(&self) -> Option<(&[Part], bool)> {
+    pub(crate) fn low(&self) -> Option<(&[Part], bool)> {
         match self {
             KeyRange::All => None,
             KeyRange::Exact(parts) => Some((parts, true)),
@@ -63,7 +63,7 @@ impl KeyRange {
     }
 
     /// The upper end.
-    pub(super) fn high(&self) -> Option<(&[Part], bool)> {
+    pub(crate) fn high(&self) -> Option<(&[Part], bool)> {
         match self {
             KeyRange::All => None,
             KeyRange::Exact(parts) => Some((parts, true)),
@@ -100,7 +100,7 @@ pub struct Bound {
     pub op: KeyOp,
     /// What with.
     pub values: Option<Vec<Value>>,
-    /// Of [`KeyOp::Or`]: see [`KeyCondition::arms`](rowlock_loose::query::KeyCondition::arms).
+    /// Of [`KeyOp::Or`]: see [`KeyCondition::arms`](rowlock_sql_mysql_sqlite::plan::query::KeyCondition::arms).
     pub arms: Vec<Vec<(KeyOp, usize)>>,
 }
 
@@ -124,7 +124,7 @@ impl Bound {
     }
 
     /// Whether one of its arms passes.
-    pub(super) fn any_arm(&self, passes: impl Fn(&Bound) -> bool) -> bool {
+    pub(crate) fn any_arm(&self, passes: impl Fn(&Bound) -> bool) -> bool {
         self.alternatives()
             .iter()
             .any(|arm| arm.iter().all(&passes))
@@ -146,7 +146,7 @@ pub struct Filter {
 
 impl Filter {
     /// Whether a key passes.
-    pub(super) fn passes(&self, key: &Key) -> bool {
+    pub(crate) fn passes(&self, key: &Key) -> bool {
         let field = key.0[self.field].ascending();
         if self.op == KeyOp::Or {
             let part = |at: usize| self.parts.get(at).map(std::slice::from_ref);
@@ -180,7 +180,7 @@ fn test(op: KeyOp, field: &Part, parts: &[Part]) -> bool {
 }
 
 /// The text before the first wildcard of a pattern, if there is any.
-pub(super) fn like_prefix(pattern: &Value) -> Option<String> {
+pub(crate) fn like_prefix(pattern: &Value) -> Option<String> {
     let pattern = pattern.as_str()?;
     let end = pattern.find(['%', '_', '\\'])?;
     (end > 0).then(|| pattern[..end].to_owned())
@@ -486,7 +486,7 @@ fn extend(shape: &Shape, index: &IndexShape, bounds: &[Bound], behind: usize, ra
 }
 
 /// A value as a part of a key that has the column.
-pub(super) fn value_part(
+pub(crate) fn value_part(
     shape: &Shape,
     column: usize,
     value: &Value,

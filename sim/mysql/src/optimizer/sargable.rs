@@ -1,15 +1,15 @@
 //! Which conditions can bound an index.
 
 use super::range::Bound;
-use super::store::Store;
-use rowlock_loose::catalog::{Table, TableId};
-use rowlock_loose::expr::{Comparison, Expr};
-use rowlock_loose::query::{Body, KeyCondition, KeyOp, Query, RangeKind, SubPlan};
-use rowlock_loose::storage::{Purpose, SourcePlan};
-use rowlock_loose::types::{Collation, DeclaredType};
+use crate::storage::store::Store;
+use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
+use rowlock_sql_mysql_sqlite::exec::storage::{Purpose, SourcePlan};
+use rowlock_sql_mysql_sqlite::plan::expr::{Comparison, Expr};
+use rowlock_sql_mysql_sqlite::plan::query::{Body, KeyCondition, KeyOp, Query, RangeKind, SubPlan};
+use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 
 /// The conditions of an entry that can bound an index once the entries in `bound` are read.
-pub(super) fn usable(store: &Store, plan: &SourcePlan<'_>, entry: usize, bound: u64) -> Vec<Bound> {
+pub(crate) fn usable(store: &Store, plan: &SourcePlan<'_>, entry: usize, bound: u64) -> Vec<Bound> {
     let range = &plan.source.range[entry];
     let RangeKind::Table(table) = &range.kind else {
         return Vec::new();
@@ -81,7 +81,7 @@ fn is_exists(plan: &SourcePlan<'_>, condition: &KeyCondition) -> bool {
 }
 
 /// Whether a query has a table in its `FROM`.
-pub(super) fn reads_table(query: &Query, table: TableId) -> bool {
+pub(crate) fn reads_table(query: &Query, table: TableId) -> bool {
     match &query.body {
         Body::Select(select) => select
             .source
@@ -109,7 +109,7 @@ fn reads_derived(operand: &Expr) -> bool {
 }
 
 /// Whether the index's order is the order of the comparison.
-pub(super) fn helps(op: KeyOp, by: Comparison, ty: &DeclaredType, collation: Collation) -> bool {
+pub(crate) fn helps(op: KeyOp, by: Comparison, ty: &DeclaredType, collation: Collation) -> bool {
     if matches!(op, KeyOp::IsNull | KeyOp::IsNotNull) {
         return true;
     }

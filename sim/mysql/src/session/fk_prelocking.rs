@@ -7,16 +7,16 @@
 
 use std::sync::Arc;
 
-use rowlock_loose::catalog::Reference;
-use rowlock_loose::plan::{Ddl, Plan, TableUse};
-use rowlock_loose::program::Event;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::catalog::Reference;
+use rowlock_sql_mysql_sqlite::plan::program::Event;
+use rowlock_sql_mysql_sqlite::plan::{Ddl, Plan, TableUse};
 
-use super::metadata::MetaMode;
-use super::object::name;
-use super::program::events;
-use super::store::Store;
+use crate::exec::program::events;
+use crate::lock::mdl::MetaMode;
+use crate::storage::object::name;
+use crate::storage::store::Store;
 
 /// Tables with the events that they were looked at for, and the locks that follow.
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl Found {
 
 impl Store {
     /// The metadata locks that a statement takes because of foreign keys.
-    pub(super) fn locks_of_relatives(&self, plan: &Plan) -> Vec<(Arc<str>, MetaMode)> {
+    pub(crate) fn locks_of_relatives(&self, plan: &Plan) -> Vec<(Arc<str>, MetaMode)> {
         let mut found = Found::default();
         let mut events = events(plan);
         if events.contains(&Event::Insert)
@@ -90,7 +90,7 @@ impl Store {
     }
 
     /// The children of the tables that are altered or get another name.
-    pub(super) fn children_of_altered(&self, ddl: &Ddl) -> Vec<Arc<str>> {
+    pub(crate) fn children_of_altered(&self, ddl: &Ddl) -> Vec<Arc<str>> {
         let altered: Vec<&Arc<str>> = match ddl {
             Ddl::CreateIndex { table, .. } | Ddl::AlterTable { table, .. } => vec![&table.name],
             Ddl::DropIndex { table, .. } => table.iter().map(|table| &table.name).collect(),
@@ -114,7 +114,7 @@ impl Store {
     ///
     /// # Errors
     /// It would have to wait for such a lock, which is not modelled.
-    pub(super) fn check_relatives(&mut self, session: SessionId, ddl: &Ddl) -> Result<(), DbError> {
+    pub(crate) fn check_relatives(&mut self, session: SessionId, ddl: &Ddl) -> Result<(), DbError> {
         let children = self.children_of_altered(ddl);
         if children.is_empty() || self.flavour.locks_parents() {
             return Ok(());

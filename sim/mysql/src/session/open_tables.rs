@@ -5,28 +5,28 @@
 
 use std::sync::Arc;
 
-use rowlock_loose::ast::{Statement, TableName};
-use rowlock_loose::catalog::Table;
-use rowlock_loose::plan::{Alter, Ddl, TableUse};
-use rowlock_loose::program::ProgramKind;
-use rowlock_loose::tables_met;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, ErrorClass, Value};
+use rowlock_sql_mysql_sqlite::catalog::Table;
+use rowlock_sql_mysql_sqlite::parse::ast::{Statement, TableName};
+use rowlock_sql_mysql_sqlite::plan::program::ProgramKind;
+use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl, TableUse};
+use rowlock_sql_mysql_sqlite::tables_met;
 
-use super::algorithm::says;
-use super::catalog::Names;
-use super::database::InnoDb;
-use super::errors;
-use super::metadata::MetaMode;
-use super::program::lock_name;
-use super::run::Run;
 use super::statement::{Halt, Parsed, Planned, metadata_halt};
+use crate::database::InnoDb;
+use crate::errors;
+use crate::exec::program::lock_name;
+use crate::lock::mdl::MetaMode;
+use crate::storage::catalog::Names;
+use crate::storage::journal::Run;
+use crate::utility::algorithm::says;
 
 /// A metadata lock that a statement needs.
 type Wanted = (Arc<str>, MetaMode);
 
 /// The locks for such uses of tables.
-pub(super) fn locks_of(tables: &[(Arc<Table>, TableUse)]) -> Vec<Wanted> {
+pub(crate) fn locks_of(tables: &[(Arc<Table>, TableUse)]) -> Vec<Wanted> {
     let stored = tables.iter().filter(|(table, _)| !table.temporary);
     let locks = stored.map(|(table, used)| {
         let mode = match used {
@@ -43,7 +43,7 @@ fn each(tables: impl IntoIterator<Item = Arc<str>>, mode: MetaMode) -> Vec<Wante
 }
 
 /// The tables that the new foreign keys of a change refer to.
-pub(super) fn new_parents(ddl: &Ddl) -> Vec<Arc<str>> {
+pub(crate) fn new_parents(ddl: &Ddl) -> Vec<Arc<str>> {
     let added = |action: &Alter| match action {
         Alter::AddForeignKey(key) => Some(Arc::clone(&key.parent)),
         _ => None,
@@ -76,7 +76,7 @@ fn new_names(ddl: &Ddl) -> Vec<Arc<str>> {
 
 impl InnoDb {
     /// The tables of a query or a change of rows, in the order of their first mention.
-    pub(super) fn open_tables(
+    pub(crate) fn open_tables(
         &mut self,
         session: SessionId,
         planned: &Planned,
@@ -101,7 +101,7 @@ impl InnoDb {
 
     /// The tables of a statement that is wrong for the present schema. The server finds that out only when it has
     /// them, and its transaction keeps them.
-    pub(super) fn open_for_wrong(
+    pub(crate) fn open_for_wrong(
         &mut self,
         session: SessionId,
         parsed: &Parsed,
@@ -145,7 +145,7 @@ impl InnoDb {
     }
 
     /// The tables of `ANALYZE TABLE`, which MariaDB counts as a change.
-    pub(super) fn open_to_analyze(
+    pub(crate) fn open_to_analyze(
         &mut self,
         session: SessionId,
         names: &[TableName],
@@ -159,7 +159,7 @@ impl InnoDb {
 
     /// The tables of a change of the schema. Under a weak lock it looks whether there is something to do; only then does it
     /// wait for those who use them.
-    pub(super) fn open_to_change(
+    pub(crate) fn open_to_change(
         &mut self,
         session: SessionId,
         ddl: &Ddl,
@@ -235,7 +235,7 @@ impl InnoDb {
     }
 
     /// Commits the open transaction when a statement begins, and not again when it goes on.
-    pub(super) fn commit_first(&mut self, session: SessionId, run: &mut Run) -> Result<(), Halt> {
+    pub(crate) fn commit_first(&mut self, session: SessionId, run: &mut Run) -> Result<(), Halt> {
         if !run.begun {
             self.commit_before(session)?;
             run.begun = true;
@@ -348,7 +348,7 @@ impl InnoDb {
     }
 
     /// Asks for these locks in their order, until the end of the transaction.
-    pub(super) fn lock_each(
+    pub(crate) fn lock_each(
         &mut self,
         session: SessionId,
         wanted: &[Wanted],
@@ -384,7 +384,7 @@ impl InnoDb {
 
     /// Behind a change under `LOCK TABLES`: what is dropped is not locked any more, and on MySQL a lock goes with its
     /// table to a new name.
-    pub(super) fn follow_locked_tables(
+    pub(crate) fn follow_locked_tables(
         &mut self,
         session: SessionId,
         ddl: &Ddl,

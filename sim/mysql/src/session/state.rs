@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Isolation, Reply, TransactionStatus, Value};
 
-use super::flavour::Flavour;
-use super::run::Run;
+use crate::flavor::Flavour;
+use crate::storage::journal::Run;
 use rowlock_engine::database::{Answer, Request};
 use rowlock_engine::world::Digest;
 

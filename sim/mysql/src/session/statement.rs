@@ -7,33 +7,33 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Dialect, Isolation, Notice, Reply, Value};
 
-use super::catalog::Names;
-use super::database::InnoDb;
-use super::errors;
-use super::execute::Tables;
-use super::handler::Facts;
-use super::metadata::MetaMode;
-use super::open::locks_of;
-use super::run::Run;
-use super::session::{Told, Waiting};
-use rowlock_loose::ast;
-use rowlock_loose::catalog::ConflictAction;
-use rowlock_loose::errors::no_commit_inside;
-use rowlock_loose::lower;
-use rowlock_loose::parse::Parsed as Tree;
-use rowlock_loose::plan::{Ddl, InsertSource, Plan, PlanKind};
-use rowlock_loose::program::{Into, Locals};
-use rowlock_loose::query::{Body, OnBusy, Query, RangeEntry, RangeKind, Strength};
-use rowlock_loose::run::Outcome;
-use rowlock_loose::storage::Stop;
+use super::open_tables::locks_of;
+use super::state::{Told, Waiting};
+use crate::database::InnoDb;
+use crate::errors;
+use crate::exec::execute::Tables;
+use crate::exec::handler::Facts;
+use crate::lock::mdl::MetaMode;
+use crate::storage::catalog::Names;
+use crate::storage::journal::Run;
+use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
+use rowlock_sql_mysql_sqlite::errors::no_commit_inside;
+use rowlock_sql_mysql_sqlite::exec::Outcome;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::lower;
+use rowlock_sql_mysql_sqlite::parse::Parsed as Tree;
+use rowlock_sql_mysql_sqlite::parse::ast;
+use rowlock_sql_mysql_sqlite::plan::program::{Into, Locals};
+use rowlock_sql_mysql_sqlite::plan::query::{Body, OnBusy, Query, RangeEntry, RangeKind, Strength};
+use rowlock_sql_mysql_sqlite::plan::{Ddl, InsertSource, Plan, PlanKind};
 
 /// A statement that was parsed, with the last plan made of it.
 #[derive(Debug)]
-pub(super) struct Parsed {
+pub(crate) struct Parsed {
     /// The statement.
-    pub(super) tree: Tree,
+    pub(crate) tree: Tree,
     /// Its text alone.
-    pub(super) text: Arc<str>,
+    pub(crate) text: Arc<str>,
     plan: RefCell<Option<Cached>>,
 }
 
@@ -51,17 +51,17 @@ struct Cached {
 
 /// A plan with what its runs need.
 #[derive(Debug)]
-pub(super) struct Planned {
-    pub(super) plan: Plan,
-    pub(super) facts: Facts,
-    pub(super) columns: Arc<[Column]>,
-    pub(super) locks: Vec<(Arc<str>, MetaMode)>,
+pub(crate) struct Planned {
+    pub(crate) plan: Plan,
+    pub(crate) facts: Facts,
+    pub(crate) columns: Arc<[Column]>,
+    pub(crate) locks: Vec<(Arc<str>, MetaMode)>,
     /// Those that its triggers and functions may need.
-    pub(super) program_locks: Vec<(Arc<str>, MetaMode)>,
+    pub(crate) program_locks: Vec<(Arc<str>, MetaMode)>,
     /// Those of tables that foreign keys connect with its own.
-    pub(super) relatives: Vec<(Arc<str>, MetaMode)>,
+    pub(crate) relatives: Vec<(Arc<str>, MetaMode)>,
     /// A locking clause that does not wait.
-    pub(super) nowait: bool,
+    pub(crate) nowait: bool,
     /// `FOR UPDATE` somewhere.
     locks_exclusively: bool,
     /// It is about tables, or about views of the server.
@@ -70,7 +70,7 @@ pub(super) struct Planned {
 
 /// Why a statement did not end with a reply.
 #[derive(Debug)]
-pub(super) enum Halt {
+pub(crate) enum Halt {
     /// It waits.
     Wait(Waiting),
     /// It failed.
@@ -84,7 +84,7 @@ impl From<DbError> for Halt {
 }
 
 impl Parsed {
-    pub(super) fn new(tree: Tree) -> Parsed {
+    pub(crate) fn new(tree: Tree) -> Parsed {
         Parsed {
             text: tree.own_text().into(),
             tree,
@@ -114,7 +114,7 @@ fn visit_queries(query: &Query, see: &mut impl FnMut(&Query)) {
         }
     }
     for cte in &query.with {
-        if let rowlock_loose::query::CteBody::Query(query) = &cte.body {
+        if let rowlock_sql_mysql_sqlite::plan::query::CteBody::Query(query) = &cte.body {
             visit_queries(query, see);
         }
     }
@@ -122,7 +122,7 @@ fn visit_queries(query: &Query, see: &mut impl FnMut(&Query)) {
 
 impl Planned {
     /// The tables that the query of a `CREATE TABLE` locks exclusively.
-    pub(super) fn locked_for_update(&self) -> Vec<Arc<str>> {
+    pub(crate) fn locked_for_update(&self) -> Vec<Arc<str>> {
         let mut names = Vec::new();
         if let PlanKind::Ddl(ddl) = &self.plan.kind
             && let Ddl::CreateTable {
@@ -145,7 +145,7 @@ impl Planned {
         names
     }
 
-    pub(super) fn new(plan: Plan, dialect: Dialect) -> Planned {
+    pub(crate) fn new(plan: Plan, dialect: Dialect) -> Planned {
         let mut facts = Facts::default();
         let mut nowait = false;
         let mut exclusive = false;
@@ -187,7 +187,7 @@ impl Planned {
                         .conditions
                         .iter()
                         .filter_map(|c| c.subselect.as_deref());
-                    of.any(|plan| super::usable::reads_table(&plan.query, table.id))
+                    of.any(|plan| crate::optimizer::sargable::reads_table(&plan.query, table.id))
                 });
             }
             PlanKind::Delete(_) => {
@@ -196,7 +196,7 @@ impl Planned {
             }
             PlanKind::Ddl(_) => {}
         }
-        let column = |c: &rowlock_loose::query::OutputColumn| Column {
+        let column = |c: &rowlock_sql_mysql_sqlite::plan::query::OutputColumn| Column {
             name: c.name.clone(),
             type_name: c.ty.name(dialect).into(),
         };
@@ -235,7 +235,7 @@ fn with_views(
 
 impl InnoDb {
     /// Where the names of a statement of a session are looked up.
-    pub(super) fn names(&self, session: SessionId) -> Names<'_> {
+    pub(crate) fn names(&self, session: SessionId) -> Names<'_> {
         Names {
             schema: self.store.schema(),
             flavour: self.store.flavour,
@@ -247,7 +247,7 @@ impl InnoDb {
         }
     }
 
-    pub(super) fn planned(
+    pub(crate) fn planned(
         &mut self,
         session: SessionId,
         parsed: &Parsed,
@@ -299,7 +299,7 @@ impl InnoDb {
     }
 
     /// Runs a statement, or goes on with it.
-    pub(super) fn statement(
+    pub(crate) fn statement(
         &mut self,
         session: SessionId,
         parsed: &Parsed,
@@ -346,7 +346,7 @@ impl InnoDb {
     }
 
     /// What a statement ends with whose wait was in vain.
-    pub(super) fn failed_wait(&self, session: SessionId, run: &mut Run) -> Option<DbError> {
+    pub(crate) fn failed_wait(&self, session: SessionId, run: &mut Run) -> Option<DbError> {
         if run.inner.is_some() {
             // It is the program's statement that waited.
             return None;
@@ -360,7 +360,7 @@ impl InnoDb {
     }
 
     /// Opens a transaction if none is open.
-    pub(super) fn open_transaction(&mut self, session: SessionId) {
+    pub(crate) fn open_transaction(&mut self, session: SessionId) {
         let state = self.store.session(session);
         if state.in_transaction || self.store.trx(session).joined {
             return;
@@ -372,7 +372,7 @@ impl InnoDb {
         state.level = level;
         state.read_only = read_only;
         state.in_transaction = !autocommit;
-        state.next = super::session::NextModes::default();
+        state.next = super::state::NextModes::default();
     }
 
     fn data(
@@ -511,7 +511,7 @@ impl InnoDb {
     }
 
     /// After a statement: an error undoes what it must, and a transaction of its own ends.
-    pub(super) fn settle(
+    pub(crate) fn settle(
         &mut self,
         session: SessionId,
         run: &mut Run,
@@ -558,7 +558,7 @@ impl InnoDb {
     }
 
     /// Ends a statement from outside, and the programs in it.
-    pub(super) fn abandon(&mut self, session: SessionId, run: &mut Run, error: &DbError) {
+    pub(crate) fn abandon(&mut self, session: SessionId, run: &mut Run, error: &DbError) {
         if let Some(mut program) = run.inner.take() {
             self.abandon(session, &mut program.run, error);
         }
@@ -569,7 +569,11 @@ impl InnoDb {
     fn fail(&mut self, session: SessionId, run: &Run, error: &DbError) {
         self.store.session_mut(session).row_count = -1;
         self.withdraw(session);
-        if run.locks_tables && !self.store.has_read_lock(session, super::read_lock::GLOBAL) {
+        if run.locks_tables
+            && !self
+                .store
+                .has_read_lock(session, crate::lock::global_read::GLOBAL)
+        {
             self.store.release_metadata(session, true);
         }
         let doomed = std::mem::take(&mut self.store.trx_mut(session).doomed);
@@ -594,7 +598,7 @@ impl InnoDb {
 }
 
 /// Warnings as notices.
-pub(super) fn notices(run: &Run) -> Arc<[Notice]> {
+pub(crate) fn notices(run: &Run) -> Arc<[Notice]> {
     let notice = |(code, message): &(u16, String)| Notice {
         severity: "WARNING".into(),
         message: format!("{code}: {message}").into(),
@@ -602,15 +606,15 @@ pub(super) fn notices(run: &Run) -> Arc<[Notice]> {
     run.warnings.iter().map(notice).collect()
 }
 
-pub(super) fn halt(stop: Stop, waiting: Option<Waiting>) -> Halt {
+pub(crate) fn halt(stop: Stop, waiting: Option<Waiting>) -> Halt {
     match stop {
         Stop::Wait => Halt::Wait(waiting.unwrap_or(Waiting::Row)),
         Stop::Error(error) => Halt::Error(error),
     }
 }
 
-pub(super) fn metadata_halt(refused: super::metadata::MetaRefused) -> Halt {
-    use super::metadata::MetaRefused;
+pub(crate) fn metadata_halt(refused: crate::lock::mdl::MetaRefused) -> Halt {
+    use crate::lock::mdl::MetaRefused;
     match refused {
         MetaRefused::Wait => Halt::Wait(Waiting::Metadata),
         MetaRefused::Busy => errors::lock_wait_timeout().into(),

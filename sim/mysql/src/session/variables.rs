@@ -5,12 +5,12 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Value};
 
-use super::errors;
-use super::flavour::{Flavour, Server};
-use super::session::{Completion, Settings};
-use super::store::Store;
-use rowlock_loose::ast::Scope;
-use rowlock_loose::query;
+use super::state::{Completion, Settings};
+use crate::errors;
+use crate::flavor::{Flavour, Server};
+use crate::storage::store::Store;
+use rowlock_sql_mysql_sqlite::parse::ast::Scope;
+use rowlock_sql_mysql_sqlite::plan::query;
 
 /// What a variable holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -224,7 +224,7 @@ impl Known {
 }
 
 /// How the value of a variable is described: numbers are from 0, but for those that stand for words.
-pub(super) fn kind(name: &str) -> query::Kind {
+pub(crate) fn kind(name: &str) -> query::Kind {
     let known = KNOWN.iter().find(|known| known.name == name);
     match known.map(|known| (known.kind, name)) {
         Some((Kind::Text, _)) => query::Kind::Text,
@@ -248,7 +248,7 @@ fn level_name(level: Isolation) -> &'static str {
 ///
 /// # Errors
 /// There is no such variable, or nobody has the value that is asked for.
-pub(super) fn get(
+pub(crate) fn get(
     store: &Store,
     session: SessionId,
     name: &str,
@@ -267,7 +267,7 @@ fn value(store: &Store, session: SessionId, known: &Known, global: bool) -> Valu
         "version" => return Value::text(store.flavour.version()),
         "in_transaction" => return Value::Int(i64::from(state.in_transaction)),
         "last_insert_id" | "identity" => return Value::Int(state.last_insert_id),
-        "pseudo_thread_id" => return Value::Int(super::host::connection_id(session)),
+        "pseudo_thread_id" => return Value::Int(crate::exec::functions::connection_id(session)),
         "warning_count" => return Value::Int(state.diagnostics.len() as i64),
         "error_count" => {
             let errors = state.diagnostics.iter().filter(|d| d.level == "Error");
@@ -310,7 +310,7 @@ fn of_settings(settings: &Settings, known: &Known, flavour: Flavour) -> Value {
 }
 
 /// All variables by name, as `SHOW VARIABLES` lists them.
-pub(super) fn list(store: &Store, session: SessionId, global: bool) -> Vec<(&'static str, String)> {
+pub(crate) fn list(store: &Store, session: SessionId, global: bool) -> Vec<(&'static str, String)> {
     let exists = |known: &&Known| {
         find(store.flavour, known.name).is_some() && !(global && known.held == Held::Session)
     };
@@ -384,7 +384,7 @@ fn level(name: &str, value: &Value) -> Result<Isolation, DbError> {
 /// # Errors
 /// The variable does not exist, or does not take the value; `unsupported` for variables that would
 /// matter and are not modelled.
-pub(super) fn set(
+pub(crate) fn set(
     store: &mut Store,
     session: SessionId,
     scope: Scope,
@@ -432,7 +432,7 @@ pub(super) fn set(
 ///
 /// # Errors
 /// `unsupported` for options that would matter and are not modelled.
-pub(super) fn start_with(store: &mut Store, option: &str) -> Result<(), DbError> {
+pub(crate) fn start_with(store: &mut Store, option: &str) -> Result<(), DbError> {
     let unsupported = || DbError::unsupported(format!("the server option {option}"), None);
     let text = option.trim_start_matches('-');
     let text = text.strip_prefix("loose-").unwrap_or(text);

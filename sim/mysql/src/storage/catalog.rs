@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 
-use super::flavour::Flavour;
-use super::program::Stored;
-use super::shape::Shape;
-use super::views;
+use super::layout::Shape;
+use crate::exec::program::Stored;
+use crate::flavor::Flavour;
+use crate::utility::lock_views;
 use rowlock_engine::world::Digest;
-use rowlock_loose::catalog::{Catalog, Relation, TableId, View};
-use rowlock_loose::program::{Firing, Locals, Program, ProgramKind};
-use rowlock_loose::query::Kind;
+use rowlock_sql_mysql_sqlite::catalog::{Catalog, Relation, TableId, View};
+use rowlock_sql_mysql_sqlite::plan::program::{Firing, Locals, Program, ProgramKind};
+use rowlock_sql_mysql_sqlite::plan::query::Kind;
 
 /// The schema of the one database.
 #[derive(Clone, Debug, Default)]
@@ -251,7 +251,7 @@ impl Catalog for Names<'_> {
     fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation> {
         let schema = schema.unwrap_or(self.database);
         if schema != self.home {
-            let view = views::find(self.flavour, schema, name)?;
+            let view = lock_views::find(self.flavour, schema, name)?;
             return Some(Relation::Virtual(view));
         }
         if let Some(shape) = self.schema.temporary(self.session, name) {
@@ -269,7 +269,7 @@ impl Catalog for Names<'_> {
     }
 
     fn kind_of_variable(&self, name: &str) -> Kind {
-        super::variables::kind(name)
+        crate::session::variables::kind(name)
     }
 
     fn function(&self, name: &str) -> Option<Arc<Program>> {

@@ -8,11 +8,11 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Row, Value};
 
 use super::key::{Key, Part, Pos};
-use super::lock::{Mode, OnBusy, Span, TableMode};
-use super::shape::{IndexShape, Shape};
+use super::layout::{IndexShape, Shape};
 use super::store::Store;
 use super::write::{Child, ForeignKeyError, Obstacle, Progress};
-use rowlock_loose::catalog::{ForeignKey, Reference};
+use crate::lock::{Mode, OnBusy, Span, TableMode};
+use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, Reference};
 
 /// The index whose first columns are these, in this order.
 fn supporting<'s>(shape: &'s Shape, columns: &[usize]) -> Option<(usize, &'s IndexShape)> {
@@ -81,7 +81,7 @@ impl Store {
     }
 
     /// Whether a row has its parent by a key that is being added. Nobody changes the parents meanwhile.
-    pub(super) fn has_parent(&self, key: &ForeignKey, row: &Row) -> bool {
+    pub(crate) fn has_parent(&self, key: &ForeignKey, row: &Row) -> bool {
         let Some(parent) = self.schema().table(&key.parent).cloned() else {
             return false;
         };
@@ -97,7 +97,7 @@ impl Store {
 
     /// Before a row is written, where that is when foreign keys are checked: those of all indexes whose
     /// record changes.
-    pub(super) fn check_parents_first(
+    pub(crate) fn check_parents_first(
         &mut self,
         session: SessionId,
         shape: &Shape,
@@ -115,7 +115,7 @@ impl Store {
 
     /// Before a row's record goes into index `at`, where that is when foreign keys are checked: those that
     /// this index is for.
-    pub(super) fn check_parents_of(
+    pub(crate) fn check_parents_of(
         &mut self,
         session: SessionId,
         shape: &Shape,
@@ -223,7 +223,7 @@ impl Store {
     }
 
     /// The index of a table to which its children refer; where they refer to several, that of the first.
-    pub(super) fn referenced_index(&self, shape: &Shape) -> usize {
+    pub(crate) fn referenced_index(&self, shape: &Shape) -> usize {
         let children = self.schema().children(&shape.table.name);
         let first = children.first().and_then(|(child, at)| {
             let columns = parent_columns(shape, &child.table.foreign_keys[*at]);
@@ -233,7 +233,7 @@ impl Store {
     }
 
     /// After a row was marked as deleted, or changed: its children.
-    pub(super) fn check_children(
+    pub(crate) fn check_children(
         &mut self,
         session: SessionId,
         shape: &Shape,

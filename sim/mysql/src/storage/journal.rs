@@ -2,7 +2,7 @@
 //! stopped.
 //!
 //! A statement that has to wait ends with [`Stop::Wait`]. When the wait is over, the executor runs it again
-//! from its start; every call of [`Storage`](rowlock_loose::storage::Storage) that was answered before is
+//! from its start; every call of [`Storage`](rowlock_sql_mysql_sqlite::exec::storage::Storage) that was answered before is
 //! answered from here, and the first one that was not goes on from its position. There is no snapshot
 //! of the statement: what it meets from there on is the newest state.
 
@@ -13,13 +13,13 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Reply, Row, Value};
 
 use super::key::Key;
-use super::numbers::Numbers;
-use super::program::{Activation, Within};
 use super::scan::{Cursor, Found, Plan};
 use super::write::Progress;
+use crate::exec::auto_increment::Numbers;
+use crate::exec::program::{Activation, Within};
 use rowlock_engine::world::Digest;
-use rowlock_loose::program::{Locals, ProgramKind};
-use rowlock_loose::storage::{Choice, Stop};
+use rowlock_sql_mysql_sqlite::exec::storage::{Choice, Stop};
+use rowlock_sql_mysql_sqlite::plan::program::{Locals, ProgramKind};
 
 /// One answer that the executor was given.
 #[derive(Clone, Debug, PartialEq)]
@@ -171,7 +171,7 @@ fn no_text() -> Arc<str> {
 
 impl Run {
     /// It has its tables; if it was granted something, it was one of them.
-    pub(super) fn opened(&mut self) {
+    pub(crate) fn opened(&mut self) {
         self.has_tables = true;
         self.granted = false;
     }

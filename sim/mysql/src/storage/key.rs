@@ -7,7 +7,7 @@ use rowlock_model::Value;
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
 
-use rowlock_loose::types::{Collation, Order};
+use rowlock_sql_mysql_sqlite::types::{Collation, Order};
 
 /// One field of a key. Fields of one column are of one kind, `NULL` aside, so their order is the
 /// column's; `NULL` comes first.

@@ -7,8 +7,8 @@ use rowlock_model::Value;
 
 use super::key::{Key, Part};
 use rowlock_engine::world::Digest;
-use rowlock_loose::catalog::{Index, Table};
-use rowlock_loose::types::{Collation, DeclaredType};
+use rowlock_sql_mysql_sqlite::catalog::{Index, Table};
+use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 
 /// Names an index for as long as it exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -248,7 +248,7 @@ impl IndexShape {
 
 /// The declared index that is the clustered one: the primary key, or the first unique index without
 /// nullable columns (MySQL manual, "Clustered and Secondary Indexes").
-pub(super) fn clustered(table: &Table) -> Option<usize> {
+pub(crate) fn clustered(table: &Table) -> Option<usize> {
     let never_null = |index: &Index| {
         let mut columns = index.keys.iter().map(|key| key.column());
         columns.all(|c| c.is_some_and(|c| table.columns[c].not_null.is_some()))

@@ -7,18 +7,18 @@ use rowlock_model::schedule::SessionId;
 
 use super::catalog::Schema;
 use super::key::Key as RecordKey;
-use super::lock::RecordLocks;
-use super::metadata::Metadata;
+use super::layout::IndexId;
 use super::records::Records;
-use super::session::{SessionState, Settings};
-use super::shape::IndexId;
-use super::trx::Trx;
-use super::user_lock::UserLocks;
+use crate::lock::RecordLocks;
+use crate::lock::mdl::Metadata;
+use crate::lock::user_lock::UserLocks;
+use crate::session::state::{SessionState, Settings};
+use crate::txn::trx::Trx;
 use rowlock_engine::world::{self, Digest, World};
-use rowlock_loose::catalog::TableId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// A record.
-pub(super) type Place = (TableId, IndexId, RecordKey);
+pub(crate) type Place = (TableId, IndexId, RecordKey);
 
 /// What belongs to the server as a whole.
 #[derive(Clone, Debug)]
@@ -180,11 +180,11 @@ impl world::Object for Object {
 }
 
 /// Names for footprints.
-pub(super) mod name {
+pub(crate) mod name {
     use std::hash::{Hash, Hasher};
 
     use super::{IndexId, RecordKey, SessionId, TableId};
-    use crate::key::Pos;
+    use crate::storage::key::Pos;
     use rowlock_engine::world::Digest;
 
     /// The kind is the last byte, for [`kind`].

@@ -8,9 +8,9 @@ use rowlock_model::Row;
 use rowlock_model::schedule::SessionId;
 
 use super::key::{Key, Pos};
-use super::shape::IndexId;
+use super::layout::IndexId;
 use rowlock_engine::world::Digest;
-use rowlock_loose::catalog::TableId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// Who wrote a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,12 +13,12 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Row};
 
 use super::key::{Key, Part, Pos};
-use super::lock::{Granted, Mode, OnBusy, Refused, Span};
-use super::pause::Passed;
-use super::range::{Filter, KeyRange};
+use super::layout::{IndexId, IndexShape, Shape};
 use super::records::Record;
-use super::shape::{IndexId, IndexShape, Shape};
 use super::store::Store;
+use crate::lock::pause::Passed;
+use crate::lock::{Granted, Mode, OnBusy, Refused, Span};
+use crate::optimizer::range::{Filter, KeyRange};
 use rowlock_engine::world::Digest;
 
 /// Where a scan stands in its range.
@@ -37,10 +37,10 @@ pub enum At {
 /// A lock that the last candidate brought, which READ COMMITTED may give back.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Taken {
-    pub(super) index: IndexId,
-    pub(super) pos: Pos,
-    pub(super) mode: Mode,
-    pub(super) span: Span,
+    pub(crate) index: IndexId,
+    pub(crate) pos: Pos,
+    pub(crate) mode: Mode,
+    pub(crate) span: Span,
 }
 
 /// How a scan is to be done.
@@ -80,17 +80,17 @@ pub struct Plan {
 /// The position of a scan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cursor {
-    pub(super) range: usize,
-    pub(super) at: At,
+    pub(crate) range: usize,
+    pub(crate) at: At,
     /// No record of the range was looked at yet.
-    pub(super) first: bool,
-    pub(super) taken: Vec<Taken>,
+    pub(crate) first: bool,
+    pub(crate) taken: Vec<Taken>,
     /// The end of the range was met exactly: nothing behind it can be in the range.
     met_end: bool,
     /// The candidate shown last is to be locked, waiting if need be.
-    pub(super) insist: bool,
+    pub(crate) insist: bool,
     /// Past which pause it was let, in row granularity.
-    pub(super) passed: Passed,
+    pub(crate) passed: Passed,
 }
 
 /// A row that a scan found.
@@ -122,7 +122,7 @@ impl From<Refused> for ScanStop {
 }
 
 /// What became of one place.
-pub(super) enum Step {
+pub(crate) enum Step {
     Row(Found),
     Next,
     RangeEnds,
@@ -143,17 +143,17 @@ impl Default for Cursor {
 }
 
 impl Plan {
-    pub(super) fn index_shape(&self) -> &IndexShape {
+    pub(crate) fn index_shape(&self) -> &IndexShape {
         &self.shape.indexes[self.index]
     }
 
-    pub(super) fn is_clustered(&self) -> bool {
+    pub(crate) fn is_clustered(&self) -> bool {
         self.index == 0
     }
 
     /// Whether a range is read backwards. One that can have one record only is just looked up, and so are
     /// equalities on all columns among several ranges.
-    pub(super) fn reverse_in(&self, range: &KeyRange) -> bool {
+    pub(crate) fn reverse_in(&self, range: &KeyRange) -> bool {
         let whole = match range {
             KeyRange::Exact(parts) => parts.len() >= self.index_shape().declared_columns,
             _ => false,
@@ -288,7 +288,7 @@ impl Store {
         }
     }
 
-    pub(super) fn give_back(&mut self, session: SessionId, plan: &Plan, cursor: &mut Cursor) {
+    pub(crate) fn give_back(&mut self, session: SessionId, plan: &Plan, cursor: &mut Cursor) {
         let taken = std::mem::take(&mut cursor.taken);
         let releases = self.trx(session).level <= Isolation::ReadCommitted
             && (plan.is_clustered() || self.flavour.releases_on_secondary_scans());

@@ -6,20 +6,20 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Value};
 
 use super::catalog::Schema;
-use super::flavour::Flavour;
 use super::key::{Key as RecordKey, Pos};
-use super::lock::{RecordLock, RecordLocks};
-use super::metadata::Metadata;
+use super::layout::{IndexId, Shape};
 use super::object::{Key, Object, Server, name};
 use super::records::{Record, Records};
-use super::session::{SessionState, Settings};
-use super::shape::{IndexId, Shape};
-use super::trx::Trx;
-use super::user_lock::UserLocks;
+use crate::flavor::Flavour;
+use crate::lock::mdl::Metadata;
+use crate::lock::user_lock::UserLocks;
+use crate::lock::{RecordLock, RecordLocks};
+use crate::session::state::{SessionState, Settings};
+use crate::txn::trx::Trx;
 use rowlock_engine::database::{Footprint, Mark};
-use rowlock_engine::numbers::Draws;
+use rowlock_engine::server_ids::Draws;
 use rowlock_engine::world::{Renaming, Slot, World};
-use rowlock_loose::catalog::TableId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// All state of one server. Everything that reads or writes it goes through here, so that undo, footprints
 /// and the fingerprint see it.
@@ -29,18 +29,18 @@ pub struct Store {
     pub flavour: Flavour,
     /// The name of the one database.
     pub database: std::sync::Arc<str>,
-    pub(super) world: World<Object>,
+    pub(crate) world: World<Object>,
     server: Slot,
     schema: Slot,
     metadata: Slot,
     user_locks: Slot,
     /// Whether statements pause before record locks; no part of the state.
-    pub(super) pauses: bool,
+    pub(crate) pauses: bool,
     /// The present step has ended a reason to keep what a purge left; no part of the state.
-    pub(super) frees_garbage: bool,
+    pub(crate) frees_garbage: bool,
     /// Somebody may look at the server's own views: every step changes what they show.
-    pub(super) shows_views: bool,
-    pub(super) draws: Draws,
+    pub(crate) shows_views: bool,
+    pub(crate) draws: Draws,
 }
 
 /// The object in a slot is of another kind than its key says: our mistake.
@@ -82,7 +82,7 @@ impl Store {
     }
 
     /// Some program sees what sessions were told besides their answers: from now on it belongs to the state.
-    pub(super) fn show_counts(&mut self) {
+    pub(crate) fn show_counts(&mut self) {
         self.world.set_exact(self.server);
     }
 
@@ -153,7 +153,7 @@ impl Store {
     }
 
     /// The digest of a session and its transaction under other numbers.
-    pub(super) fn session_digest(&mut self, session: SessionId, renaming: &Renaming) -> u128 {
+    pub(crate) fn session_digest(&mut self, session: SessionId, renaming: &Renaming) -> u128 {
         self.fingerprint();
         let (state, trx) = (
             self.slot(Key::Session(session)),
@@ -206,14 +206,14 @@ impl Store {
         self.world.footprint.read(name::GLOBALS);
     }
 
-    pub(super) fn server(&self) -> &Server {
+    pub(crate) fn server(&self) -> &Server {
         match self.world.read(self.server) {
             Object::Server(server) => server,
             other => mixed_up(other),
         }
     }
 
-    pub(super) fn server_mut(&mut self) -> &mut Server {
+    pub(crate) fn server_mut(&mut self) -> &mut Server {
         match self.world.write(self.server) {
             Object::Server(server) => server,
             other => mixed_up(other),
@@ -254,28 +254,28 @@ impl Store {
         }
     }
 
-    pub(super) fn metadata(&self) -> &Metadata {
+    pub(crate) fn metadata(&self) -> &Metadata {
         match self.world.read(self.metadata) {
             Object::Metadata(metadata) => metadata,
             other => mixed_up(other),
         }
     }
 
-    pub(super) fn metadata_mut(&mut self) -> &mut Metadata {
+    pub(crate) fn metadata_mut(&mut self) -> &mut Metadata {
         match self.world.write(self.metadata) {
             Object::Metadata(metadata) => metadata,
             other => mixed_up(other),
         }
     }
 
-    pub(super) fn user_locks(&self) -> &UserLocks {
+    pub(crate) fn user_locks(&self) -> &UserLocks {
         match self.world.read(self.user_locks) {
             Object::UserLocks(locks) => locks,
             other => mixed_up(other),
         }
     }
 
-    pub(super) fn user_locks_mut(&mut self) -> &mut UserLocks {
+    pub(crate) fn user_locks_mut(&mut self) -> &mut UserLocks {
         match self.world.write(self.user_locks) {
             Object::UserLocks(locks) => locks,
             other => mixed_up(other),
@@ -374,7 +374,7 @@ impl Store {
     }
 
     /// Says that a table has another number of rows in some part of an index.
-    pub(super) fn population_changes(&mut self, index: IndexId) {
+    pub(crate) fn population_changes(&mut self, index: IndexId) {
         if self.world.footprint.is_on() {
             let table = self.records(index).table;
             self.world.footprint.write(name::population(table));
@@ -382,14 +382,14 @@ impl Store {
     }
 
     /// Puts a record in; locks on the gap are not looked after here.
-    pub(super) fn put_record(&mut self, index: IndexId, key: RecordKey, record: Record) {
+    pub(crate) fn put_record(&mut self, index: IndexId, key: RecordKey, record: Record) {
         self.structure_changes(index, &key);
         self.population_changes(index);
         self.records_mut(index).insert(key, record);
     }
 
     /// Takes a record out; locks on it are not looked after here.
-    pub(super) fn take_record(&mut self, index: IndexId, key: &RecordKey) {
+    pub(crate) fn take_record(&mut self, index: IndexId, key: &RecordKey) {
         self.structure_changes(index, key);
         if self
             .records(index)
@@ -418,7 +418,7 @@ impl Store {
     }
 
     /// The locks on a place, to be changed.
-    pub(super) fn queue_mut(&mut self, index: IndexId, pos: &Pos) -> &mut Vec<RecordLock> {
+    pub(crate) fn queue_mut(&mut self, index: IndexId, pos: &Pos) -> &mut Vec<RecordLock> {
         if self.world.footprint.is_on() {
             self.world.footprint.write(name::locks(index, pos));
         }
@@ -430,7 +430,7 @@ impl Store {
     }
 
     /// Forgets a place without locks.
-    pub(super) fn tidy_queue(&mut self, index: IndexId, pos: &Pos) {
+    pub(crate) fn tidy_queue(&mut self, index: IndexId, pos: &Pos) {
         if self.record_locks(index).at(pos).is_empty() {
             let slot = self.slot(Key::Locks(index));
             match self.world.write(slot) {
@@ -441,7 +441,7 @@ impl Store {
     }
 
     /// The next value of `RAND()`, by the servers' generator.
-    pub(super) fn draw_random(&mut self) -> f64 {
+    pub(crate) fn draw_random(&mut self) -> f64 {
         const MOST: u64 = 0x3fff_ffff;
         self.world.footprint.write(name::GLOBALS);
         let (first, second) = self.server().random.unwrap_or_default();
@@ -545,7 +545,7 @@ impl Store {
 
     /// What counts the age of versions has changed: the digests of records and transactions change
     /// with it.
-    pub(super) fn views_changed(&mut self) {
+    pub(crate) fn views_changed(&mut self) {
         self.world.touch_where(|object, _| {
             matches!(
                 object,

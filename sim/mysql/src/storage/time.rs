@@ -2,12 +2,12 @@
 
 use rowlock_model::Value;
 
-use rowlock_loose::temporal::datetime_text;
-use rowlock_loose::value::mysql_text;
+use rowlock_sql_mysql_sqlite::functions::temporal::datetime_text;
+use rowlock_sql_mysql_sqlite::value::mysql_text;
 
 /// The bytes in which InnoDB stores a point in time, as lock lists show them (MySQL manual, "Date and
 /// Time Data Type Representation").
-pub(super) fn stored_time(value: &Value) -> String {
+pub(crate) fn stored_time(value: &Value) -> String {
     let (Value::Timestamp(at) | Value::TimestampTz(at)) = value else {
         return mysql_text(value).to_string();
     };

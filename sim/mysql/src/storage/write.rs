@@ -10,13 +10,13 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, Value};
 
 use super::key::{Key, Part, Pos};
-use super::lock::{Mode, OnBusy, Refused, Span, TableMode};
+use super::layout::{IndexShape, Shape};
 use super::records::{Record, Version, Writer};
-use super::shape::{IndexShape, Shape};
 use super::store::Store;
-use super::trx::Undo;
+use crate::lock::{Mode, OnBusy, Refused, Span, TableMode};
+use crate::txn::trx::Undo;
 use rowlock_engine::trace::Trace;
-use rowlock_loose::catalog::TableId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// Why a row was not written.
 #[derive(Clone, Debug, PartialEq)]
@@ -541,7 +541,7 @@ impl Store {
         let index = &shape.indexes[at];
         let shown = shape.shown(index, row);
         let fields = shown[..index.declared_columns].iter();
-        let fields: Vec<String> = fields.map(super::errors::shown).collect();
+        let fields: Vec<String> = fields.map(crate::errors::shown).collect();
         fields.join("-")
     }
 }

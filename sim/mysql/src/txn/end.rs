@@ -3,14 +3,14 @@
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
 
-use super::key::{Key, Pos};
-use super::object::{Place, name};
-use super::records::{Version, Writer};
-use super::shape::{IndexId, IndexShape, Shape};
-use super::store::Store;
 use super::trx::Undo;
+use crate::storage::key::{Key, Pos};
+use crate::storage::layout::{IndexId, IndexShape, Shape};
+use crate::storage::object::{Place, name};
+use crate::storage::records::{Version, Writer};
+use crate::storage::store::Store;
 use rowlock_engine::trace::Trace;
-use rowlock_loose::catalog::TableId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 impl Store {
     /// A transaction that reads or locks something of InnoDB takes part from then on.

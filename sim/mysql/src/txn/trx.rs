@@ -5,12 +5,12 @@ use std::hash::Hash;
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
 
-use super::key::{Key, Pos};
-use super::lock::{RowWait, TableMode};
-use super::records::Record;
-use super::shape::IndexId;
+use crate::lock::{RowWait, TableMode};
+use crate::storage::key::{Key, Pos};
+use crate::storage::layout::IndexId;
+use crate::storage::records::Record;
 use rowlock_engine::world::Digest;
-use rowlock_loose::catalog::TableId;
+use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// One physical change that can be undone.
 #[derive(Clone, Debug, PartialEq)]

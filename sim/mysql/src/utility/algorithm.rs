@@ -1,16 +1,16 @@
 //! How `ALTER TABLE` goes about its work (manuals, "Online DDL Operations"). That decides who may go on meanwhile, and
 //! whether older snapshots can still read the table.
 
-use rowlock_loose::catalog::{Column, Table};
-use rowlock_loose::plan::{Alter, Ddl};
-use rowlock_loose::types::DeclaredType;
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_mysql_sqlite::catalog::{Column, Table};
+use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl};
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
-use super::database::InnoDb;
+use crate::database::InnoDb;
 
 /// What is done with the rows; of several actions, the last in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Algorithm {
+pub(crate) enum Algorithm {
     /// They stay, with their older versions.
     Keep,
     /// InnoDB builds the table anew, or makes it look so: older snapshots get 1412.
@@ -26,19 +26,19 @@ const SHORT_MAX: u32 = 63;
 const ALWAYS_SHORT_MAX: u32 = 31;
 
 /// Whether an `ALTER TABLE` has an option with this value: `LOCK = NONE`.
-pub(super) fn says(ddl: &Ddl, option: &str, wanted: &str) -> bool {
+pub(crate) fn says(ddl: &Ddl, option: &str, wanted: &str) -> bool {
     let is_it = |action: &Alter| matches!(action, Alter::Option(name, value) if name.eq_ignore_ascii_case(option) && value.eq_ignore_ascii_case(wanted));
     matches!(ddl, Ddl::AlterTable { actions, .. } if actions.iter().any(is_it))
 }
 
 impl InnoDb {
     /// Whether a change copies its table.
-    pub(super) fn copies(&self, session: SessionId, ddl: &Ddl) -> bool {
+    pub(crate) fn copies(&self, session: SessionId, ddl: &Ddl) -> bool {
         matches!(ddl, Ddl::AlterTable { table, actions } if self.algorithm(session, table, actions) == Algorithm::Copy)
     }
 
     /// How these actions are carried out together.
-    pub(super) fn algorithm(
+    pub(crate) fn algorithm(
         &self,
         session: SessionId,
         table: &Table,

@@ -7,16 +7,16 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 
 use super::algorithm::Algorithm;
-use super::database::InnoDb;
 use super::ddl::{add_foreign_key_indexes, exists};
-use super::handler::Handler;
-use super::run::Run;
-use super::shape::{Shape, clustered};
-use rowlock_loose::catalog::Table;
-use rowlock_loose::plan::Alter;
-use rowlock_loose::run::Executor;
-use rowlock_loose::store::store;
-use rowlock_loose::types::DeclaredType;
+use crate::database::InnoDb;
+use crate::exec::handler::Handler;
+use crate::storage::journal::Run;
+use crate::storage::layout::{Shape, clustered};
+use rowlock_sql_mysql_sqlite::catalog::Table;
+use rowlock_sql_mysql_sqlite::exec::Executor;
+use rowlock_sql_mysql_sqlite::exec::assign::store;
+use rowlock_sql_mysql_sqlite::plan::Alter;
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 /// Where the values of a column of the changed table come from.
 #[derive(Clone, PartialEq)]
@@ -43,7 +43,7 @@ fn moved(old: &Shape, sources: &[Source]) -> Shape {
 }
 
 impl InnoDb {
-    pub(super) fn alter(
+    pub(crate) fn alter(
         &mut self,
         session: SessionId,
         table: &Arc<Table>,
@@ -88,7 +88,7 @@ impl InnoDb {
                 Alter::AddIndex(index) => {
                     if new.index(&index.name).is_some() {
                         let message = format!("Duplicate key name '{}'", index.name);
-                        return Err(super::errors::mysql(1061, "42000", message));
+                        return Err(crate::errors::mysql(1061, "42000", message));
                     }
                 }
                 Alter::RenameIndex(at, name) => {
@@ -117,7 +117,7 @@ impl InnoDb {
                 {
                     let message =
                         "Cannot add or update a child row: a foreign key constraint fails";
-                    return Err(super::errors::mysql(1452, "23000", message));
+                    return Err(crate::errors::mysql(1452, "23000", message));
                 }
                 Alter::RenameColumn(..)
                 | Alter::DropIndex(_)
@@ -237,10 +237,10 @@ impl InnoDb {
     }
 
     /// The value that existing rows get in a new column.
-    pub(super) fn default_of(
+    pub(crate) fn default_of(
         &mut self,
         session: SessionId,
-        column: &rowlock_loose::catalog::Column,
+        column: &rowlock_sql_mysql_sqlite::catalog::Column,
     ) -> Result<Value, DbError> {
         let Some(default) = &column.default else {
             // Without a default, rows that exist get NULL, or the zero of the type.
@@ -260,15 +260,15 @@ impl InnoDb {
             run: &mut run,
             session,
             args: &[],
-            facts: super::handler::Facts::default(),
+            facts: crate::exec::handler::Facts::default(),
             waiting: None,
             invocation: None,
         };
         let dialect = handler.store.flavour.dialect();
         match Executor::new(&mut handler, dialect).value(default) {
             Ok(value) => store(column, value, true, 1, dialect),
-            Err(rowlock_loose::storage::Stop::Error(error)) => Err(*error),
-            Err(rowlock_loose::storage::Stop::Wait) => {
+            Err(rowlock_sql_mysql_sqlite::exec::storage::Stop::Error(error)) => Err(*error),
+            Err(rowlock_sql_mysql_sqlite::exec::storage::Stop::Wait) => {
                 Err(DbError::unsupported("a default that waits", None))
             }
         }

@@ -7,22 +7,24 @@ use rowlock_engine::trace::Trace;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Reply, Value};
 
-use super::database::InnoDb;
-use super::errors;
-use super::execute::Tables;
-use super::handler::Facts;
-use super::host::connection_id;
-use super::lock::TableMode;
-use super::metadata::MetaMode;
-use super::run::Run;
-use super::session::{Completion, NextModes, Savepoint};
-use super::statement::{Halt, Parsed, metadata_halt, notices};
-use rowlock_loose::ast::{self, Control, Node, NodeKind, Scope, SetItem, Show, TableLock};
-use rowlock_loose::{Scalar, lower_scalar};
+use crate::database::InnoDb;
+use crate::errors;
+use crate::exec::execute::Tables;
+use crate::exec::functions::connection_id;
+use crate::exec::handler::Facts;
+use crate::lock::TableMode;
+use crate::lock::mdl::MetaMode;
+use crate::session::state::{Completion, NextModes, Savepoint};
+use crate::session::statement::{Halt, Parsed, metadata_halt, notices};
+use crate::storage::journal::Run;
+use rowlock_sql_mysql_sqlite::parse::ast::{
+    self, Control, Node, NodeKind, Scope, SetItem, Show, TableLock,
+};
+use rowlock_sql_mysql_sqlite::{Scalar, lower_scalar};
 
 impl InnoDb {
     /// Runs a control statement.
-    pub(super) fn control(
+    pub(crate) fn control(
         &mut self,
         session: SessionId,
         control: &Control,
@@ -159,7 +161,7 @@ impl InnoDb {
     }
 
     /// Begins a transaction; one that is open is committed.
-    pub(super) fn begin(&mut self, session: SessionId, snapshot: bool, read_only: Option<bool>) {
+    pub(crate) fn begin(&mut self, session: SessionId, snapshot: bool, read_only: Option<bool>) {
         self.commit_implicitly(session);
         self.unlock_tables(session);
         self.open_transaction(session);
@@ -179,13 +181,13 @@ impl InnoDb {
     }
 
     /// Commits the open transaction, as many statements do before they begin.
-    pub(super) fn commit_implicitly(&mut self, session: SessionId) {
+    pub(crate) fn commit_implicitly(&mut self, session: SessionId) {
         self.end(session, true, false);
         self.store.world.trace.push(session, Trace::Implicit);
     }
 
     /// The same, once nobody keeps it from that (manual, "Statements That Cause an Implicit Commit").
-    pub(super) fn commit_before(&mut self, session: SessionId) -> Result<(), Halt> {
+    pub(crate) fn commit_before(&mut self, session: SessionId) -> Result<(), Halt> {
         self.begin_commit(session)?;
         self.commit_implicitly(session);
         Ok(())
@@ -392,7 +394,8 @@ impl InnoDb {
             return Err(errors::transaction_characteristics());
         }
         let before = (of_next && characteristic.is_some()).then(|| state.settings.clone());
-        let warnings = super::variables::set(&mut self.store, session, scope, name, value)?;
+        let warnings =
+            crate::session::variables::set(&mut self.store, session, scope, name, value)?;
         run.warnings.extend(warnings);
         if let Some(before) = before {
             let state = self.store.session_mut(session);
@@ -427,7 +430,7 @@ impl InnoDb {
     }
 
     /// Reads of a control statement end as those of a statement do.
-    pub(super) fn after_expressions(&mut self, session: SessionId, run: &Run) {
+    pub(crate) fn after_expressions(&mut self, session: SessionId, run: &Run) {
         if run.within.is_some() {
             return;
         }
@@ -441,7 +444,7 @@ impl InnoDb {
     }
 
     /// The value of an expression of a program.
-    pub(super) fn expression(
+    pub(crate) fn expression(
         &mut self,
         session: SessionId,
         parsed: &Parsed,
@@ -464,7 +467,7 @@ impl InnoDb {
     }
 
     /// The value of an expression.
-    pub(super) fn scalar(
+    pub(crate) fn scalar(
         &mut self,
         session: SessionId,
         node: &Node,
@@ -473,7 +476,7 @@ impl InnoDb {
         run: &mut Run,
     ) -> Result<Value, Halt> {
         self.store.reads_schema();
-        let names = super::catalog::Names {
+        let names = crate::storage::catalog::Names {
             locals: run.locals.as_deref(),
             ..self.names(session)
         };
@@ -628,7 +631,7 @@ impl InnoDb {
     }
 
     /// 1146.
-    pub(super) fn no_such_table(&self, name: &str) -> DbError {
+    pub(crate) fn no_such_table(&self, name: &str) -> DbError {
         let database = &self.store.database;
         errors::mysql(
             1146,

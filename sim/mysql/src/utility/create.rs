@@ -6,23 +6,23 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Reply, Row};
 
-use super::database::InnoDb;
-use super::execute::Tables;
-use super::handler::{Facts, Handler};
-use super::run::Run;
-use super::session::Told;
-use super::shape::{IndexId, Shape};
-use super::statement::{Halt, halt, notices};
+use crate::database::InnoDb;
+use crate::exec::execute::Tables;
+use crate::exec::handler::{Facts, Handler};
+use crate::session::state::Told;
+use crate::session::statement::{Halt, halt, notices};
+use crate::storage::journal::Run;
+use crate::storage::layout::{IndexId, Shape};
 use rowlock_engine::stamp;
-use rowlock_loose::catalog::{Table, TableId};
-use rowlock_loose::query::{OutputColumn, Query};
-use rowlock_loose::storage::{NewRow, Storage};
-use rowlock_loose::store::store;
+use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
+use rowlock_sql_mysql_sqlite::exec::assign::store;
+use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Storage};
+use rowlock_sql_mysql_sqlite::plan::query::{OutputColumn, Query};
 
 impl InnoDb {
     /// `CREATE TABLE .. SELECT`. The rows are read as those of `INSERT .. SELECT` are; a table that others
     /// see is there once they are all in it.
-    pub(super) fn create_from(
+    pub(crate) fn create_from(
         &mut self,
         session: SessionId,
         table: &Table,
@@ -84,7 +84,7 @@ impl InnoDb {
         })
     }
 
-    pub(super) fn is_there(&self, session: SessionId, table: &Table) -> bool {
+    pub(crate) fn is_there(&self, session: SessionId, table: &Table) -> bool {
         match table.temporary {
             true => self
                 .store
@@ -96,7 +96,7 @@ impl InnoDb {
     }
 
     /// Stores an empty temporary table.
-    pub(super) fn put_temporary(
+    pub(crate) fn put_temporary(
         &mut self,
         session: SessionId,
         table: &Arc<Table>,
@@ -155,7 +155,7 @@ impl InnoDb {
     }
 
     /// The end of a session takes its temporary tables with it.
-    pub(super) fn drop_temporaries(&mut self, session: SessionId) {
+    pub(crate) fn drop_temporaries(&mut self, session: SessionId) {
         let own = self.store.schema().temporaries_of(session);
         let own: Vec<TableId> = own.map(|(_, id)| id).collect();
         for id in own {
@@ -165,7 +165,7 @@ impl InnoDb {
     }
 
     /// Takes a temporary table away, and what transactions know of it.
-    pub(super) fn remove_temporary(&mut self, session: SessionId, shape: &Rc<Shape>) {
+    pub(crate) fn remove_temporary(&mut self, session: SessionId, shape: &Rc<Shape>) {
         let id = shape.table.id;
         let gone: Vec<usize> = self
             .store
@@ -177,7 +177,7 @@ impl InnoDb {
             .map(|(at, _)| at)
             .collect();
         if !gone.is_empty() {
-            let kept = |change: &super::trx::Undo| change.place().0 != id;
+            let kept = |change: &crate::txn::trx::Undo| change.place().0 != id;
             self.store.trx_mut(session).undo.retain(kept);
             for savepoint in &mut self.store.session_mut(session).savepoints {
                 let changes = savepoint.changes.iter_mut();

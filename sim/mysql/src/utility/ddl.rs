@@ -8,21 +8,21 @@ use rowlock_engine::trace::Trace;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Reply, Row, Value};
 
-use super::database::InnoDb;
-use super::errors;
-use super::open::new_parents;
-use super::records::{Record, Version, Writer};
-use super::run::Run;
-use super::session::Told;
-use super::shape::{IndexId, IndexShape, Shape};
-use super::statement::{Halt, Planned, notices};
+use crate::database::InnoDb;
+use crate::errors;
+use crate::session::open_tables::new_parents;
+use crate::session::state::Told;
+use crate::session::statement::{Halt, Planned, notices};
+use crate::storage::journal::Run;
+use crate::storage::layout::{IndexId, IndexShape, Shape};
+use crate::storage::records::{Record, Version, Writer};
 use rowlock_engine::stamp;
-use rowlock_loose::catalog::{Table, TableId};
-use rowlock_loose::errors::cannot_drop;
-use rowlock_loose::plan::{Alter, Ddl};
+use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
+use rowlock_sql_mysql_sqlite::errors::cannot_drop;
+use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl};
 
 impl InnoDb {
-    pub(super) fn ddl(
+    pub(crate) fn ddl(
         &mut self,
         session: SessionId,
         ddl: &Ddl,
@@ -86,7 +86,7 @@ impl InnoDb {
 
     /// The transaction that is open, or the one that would begin now, may do more than read. What
     /// `SET TRANSACTION` said of the next one does not count for a statement that is one by itself.
-    pub(super) fn check_may_change(&self, session: SessionId) -> Result<(), DbError> {
+    pub(crate) fn check_may_change(&self, session: SessionId) -> Result<(), DbError> {
         let state = self.store.session(session);
         let read_only = match state.in_transaction {
             true => state.read_only,
@@ -292,7 +292,7 @@ impl InnoDb {
                     return Err(exists(name));
                 }
                 let stamp = stamp::fresh();
-                let view = Arc::new(rowlock_loose::catalog::View::clone(view));
+                let view = Arc::new(rowlock_sql_mysql_sqlite::catalog::View::clone(view));
                 self.store
                     .schema_mut()
                     .put_view(&Arc::clone(&view.name), Some(view), stamp);
@@ -327,19 +327,19 @@ impl InnoDb {
         }
     }
 
-    pub(super) fn next_table(&mut self) -> TableId {
+    pub(crate) fn next_table(&mut self) -> TableId {
         let counters = self.store.world.counters_mut();
         counters.table += 1;
         TableId(counters.table)
     }
 
-    pub(super) fn next_index(&mut self) -> IndexId {
+    pub(crate) fn next_index(&mut self) -> IndexId {
         let counters = self.store.world.counters_mut();
         counters.index += 1;
         IndexId(counters.index)
     }
 
-    pub(super) fn create_table(
+    pub(crate) fn create_table(
         &mut self,
         session: SessionId,
         table: &Table,
@@ -427,7 +427,7 @@ impl InnoDb {
         ))
     }
 
-    pub(super) fn remove_table(&mut self, shape: &Rc<Shape>) {
+    pub(crate) fn remove_table(&mut self, shape: &Rc<Shape>) {
         let id = shape.table.id;
         let server = self.store.server();
         let mut places = server.history.iter().chain(&server.garbage);
@@ -445,7 +445,7 @@ impl InnoDb {
     }
 
     /// Stores a table, with its rows if it had some.
-    pub(super) fn put_table(
+    pub(crate) fn put_table(
         &mut self,
         table: &Arc<Table>,
         old: Option<&Shape>,
@@ -484,7 +484,7 @@ impl InnoDb {
         Ok(())
     }
 
-    pub(super) fn fill(
+    pub(crate) fn fill(
         &mut self,
         shape: &Shape,
         index: &IndexShape,
@@ -494,8 +494,8 @@ impl InnoDb {
         let key = shape.key(index, row);
         let clustered = shape.is_clustered(index);
         let declared = index.declared_parts(&key);
-        if index.unique && !declared.iter().any(super::key::Part::is_null) {
-            let first = super::key::Key(declared.into());
+        if index.unique && !declared.iter().any(crate::storage::key::Part::is_null) {
+            let first = crate::storage::key::Key(declared.into());
             let found = self.store.records(index.id).iter_from(&first).next();
             if found.is_some_and(|(key, _)| key.starts_with(declared)) {
                 let at = shape.indexes.iter().position(|i| i.id == index.id);
@@ -528,10 +528,10 @@ impl InnoDb {
 
     /// The committed rows of a table with their commit numbers. Nobody changes them: the table is
     /// locked exclusively.
-    pub(super) fn rows_of(&self, shape: &Shape) -> Vec<(Row, u64)> {
+    pub(crate) fn rows_of(&self, shape: &Shape) -> Vec<(Row, u64)> {
         let records = self.store.records(shape.clustered().id);
         let rows = records.iter().filter(|(_, r)| !r.newest.deleted);
-        let row = |(_, record): (&super::key::Key, &Record)| {
+        let row = |(_, record): (&crate::storage::key::Key, &Record)| {
             let number = match record.newest.writer {
                 Writer::Committed(number) => number,
                 Writer::Active(_) => 0,
@@ -543,7 +543,7 @@ impl InnoDb {
 }
 
 /// A foreign key without an index gets one, named like it or like its column.
-pub(super) fn add_foreign_key_indexes(table: &mut Table) {
+pub(crate) fn add_foreign_key_indexes(table: &mut Table) {
     for key in table.foreign_keys.clone() {
         let covered = table.indexes.iter().any(|index| {
             let columns: Vec<usize> = index.keys.iter().filter_map(|k| k.column()).collect();
@@ -558,22 +558,24 @@ pub(super) fn add_foreign_key_indexes(table: &mut Table) {
         } else {
             Arc::clone(&table.columns[key.columns[0]].name)
         };
-        let part = |column: &usize| rowlock_loose::catalog::IndexKey {
-            part: rowlock_loose::catalog::KeyPart::Column(*column),
+        let part = |column: &usize| rowlock_sql_mysql_sqlite::catalog::IndexKey {
+            part: rowlock_sql_mysql_sqlite::catalog::KeyPart::Column(*column),
             collation: table.columns[*column].collation,
             descending: false,
             prefix: None,
         };
         let keys = key.columns.iter().map(part).collect();
-        table.indexes.push(rowlock_loose::catalog::Index {
-            name,
-            keys,
-            unique: false,
-            primary: false,
-            filter: None,
-            on_conflict: rowlock_loose::catalog::ConflictAction::Abort,
-            from_constraint: true,
-        });
+        table
+            .indexes
+            .push(rowlock_sql_mysql_sqlite::catalog::Index {
+                name,
+                keys,
+                unique: false,
+                primary: false,
+                filter: None,
+                on_conflict: rowlock_sql_mysql_sqlite::catalog::ConflictAction::Abort,
+                from_constraint: true,
+            });
     }
 }
 
@@ -595,6 +597,6 @@ fn optimized(database: &str, table: &str) -> Reply {
 }
 
 /// 1050.
-pub(super) fn exists(name: &str) -> DbError {
+pub(crate) fn exists(name: &str) -> DbError {
     errors::mysql(1050, "42S01", format!("Table '{name}' already exists"))
 }

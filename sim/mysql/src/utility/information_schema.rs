@@ -9,12 +9,12 @@ use std::sync::Arc;
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
-use super::flavour::Flavour;
-use super::shape::Shape;
 use super::show::{extra, key_of, type_text};
-use super::store::Store;
-use rowlock_loose::catalog::{Index, KeyPart, Reference, Table, VirtualTable};
-use rowlock_loose::types::DeclaredType;
+use crate::flavor::Flavour;
+use crate::storage::layout::Shape;
+use crate::storage::store::Store;
+use rowlock_sql_mysql_sqlite::catalog::{Index, KeyPart, Reference, Table, VirtualTable};
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 const TEXT: DeclaredType = DeclaredType::Varchar(64);
 const LONG_TEXT: DeclaredType = DeclaredType::Text(4_294_967_295);
@@ -176,7 +176,7 @@ const ALL: [Described; 6] = [
 ];
 
 /// The table called so; `name` is in lower case.
-pub(super) fn find(flavour: Flavour, name: &str) -> Option<VirtualTable> {
+pub(crate) fn find(flavour: Flavour, name: &str) -> Option<VirtualTable> {
     let found = ALL.iter().find(|described| described.name == name)?;
     let column = |(name, ty): &(&str, DeclaredType)| ((*name).into(), ty.clone());
     Some(VirtualTable {
@@ -189,7 +189,7 @@ pub(super) fn find(flavour: Flavour, name: &str) -> Option<VirtualTable> {
 }
 
 /// The rows of one of them, by its whole name; `None` if it is none of them.
-pub(super) fn rows(store: &Store, session: SessionId, name: &str) -> Option<Vec<Vec<Value>>> {
+pub(crate) fn rows(store: &Store, session: SessionId, name: &str) -> Option<Vec<Vec<Value>>> {
     let name = name.strip_prefix("information_schema.")?;
     ALL.iter().find(|described| described.name == name)?;
     if name == "tables" {
@@ -251,7 +251,7 @@ fn tables(store: &Store, session: SessionId) -> Vec<Vec<Value>> {
 
 fn columns(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
     let table = &shape.table;
-    let row = |(at, column): (usize, &rowlock_loose::catalog::Column)| {
+    let row = |(at, column): (usize, &rowlock_sql_mysql_sqlite::catalog::Column)| {
         let measures = Measures::of(&column.ty);
         let has_set = matches!(
             column.ty,
@@ -471,7 +471,7 @@ fn references(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
             Reference::SetDefault => "SET DEFAULT",
         })
     };
-    let row = |key: &rowlock_loose::catalog::ForeignKey| {
+    let row = |key: &rowlock_sql_mysql_sqlite::catalog::ForeignKey| {
         vec![
             text("def"),
             Value::Text(store.database.clone()),

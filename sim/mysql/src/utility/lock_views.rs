@@ -9,16 +9,16 @@ use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Row, Value};
 
-use super::flavour::Flavour;
-use super::host::connection_id;
-use super::key::Pos;
-use super::lock::RecordLock;
-use super::metadata::kind_and_name;
-use super::session::Waiting;
-use super::store::Store;
-use rowlock_engine::numbers;
-use rowlock_loose::catalog::VirtualTable;
-use rowlock_loose::types::DeclaredType;
+use crate::exec::functions::connection_id;
+use crate::flavor::Flavour;
+use crate::lock::RecordLock;
+use crate::lock::mdl::kind_and_name;
+use crate::session::state::Waiting;
+use crate::storage::key::Pos;
+use crate::storage::store::Store;
+use rowlock_engine::server_ids;
+use rowlock_sql_mysql_sqlite::catalog::VirtualTable;
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 const TEXT: DeclaredType = DeclaredType::Varchar(1024);
 const NUMBER: DeclaredType = DeclaredType::Int {
@@ -206,7 +206,7 @@ pub fn find(flavour: Flavour, schema: &str, name: &str) -> Option<Arc<VirtualTab
     let schema = schema.to_ascii_lowercase();
     let name = name.to_ascii_lowercase();
     if schema == "information_schema"
-        && let Some(described) = super::dictionary::find(flavour, &name)
+        && let Some(described) = super::information_schema::find(flavour, &name)
     {
         return Some(Arc::new(described));
     }
@@ -238,11 +238,11 @@ pub fn is_dictionary(name: &str) -> bool {
 }
 
 fn trx_id(session: SessionId) -> Value {
-    Value::Int(numbers::INNODB_TRANSACTION.start + i64::from(session.0))
+    Value::Int(server_ids::INNODB_TRANSACTION.start + i64::from(session.0))
 }
 
 fn thread_id(session: SessionId) -> Value {
-    Value::Int(numbers::INNODB_THREAD.start + i64::from(session.0))
+    Value::Int(server_ids::INNODB_THREAD.start + i64::from(session.0))
 }
 
 fn text(text: impl Into<Arc<str>>) -> Value {
@@ -266,7 +266,7 @@ pub struct Reader<'r> {
 ///
 /// # Errors
 /// `unsupported` for views whose types are not kept as the server spells them.
-pub(super) fn described(flavour: Flavour, view: &VirtualTable) -> Result<Vec<Vec<Value>>, DbError> {
+pub(crate) fn described(flavour: Flavour, view: &VirtualTable) -> Result<Vec<Vec<Value>>, DbError> {
     if &*view.name != "information_schema.innodb_trx" {
         let what = format!("DESCRIBE {}", view.name);
         return Err(DbError::unsupported(what, None));
@@ -318,7 +318,7 @@ pub fn rows(
         "information_schema.innodb_lock_waits" => lock_waits(store, false),
         "information_schema.processlist" => processes(store, reader),
         "information_schema.schemata" => schemata(store),
-        other => match super::dictionary::rows(store, reader.session, other) {
+        other => match super::information_schema::rows(store, reader.session, other) {
             Some(rows) => rows,
             None => return Err(DbError::unsupported(format!("the view {other}"), None)),
         },
@@ -505,7 +505,7 @@ fn transactions(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
     rows
 }
 
-fn unique_checks(settings: &super::session::Settings) -> bool {
+fn unique_checks(settings: &crate::session::state::Settings) -> bool {
     settings.others.get("unique_checks") != Some(&Value::Int(0))
 }
 
@@ -530,7 +530,7 @@ fn contended_locks(store: &Store) -> Vec<Vec<Value>> {
                 continue;
             }
             listed.push(place);
-            let shown = super::lock::mode_name(lock, wait.pos.is_supremum());
+            let shown = crate::lock::mode_name(lock, wait.pos.is_supremum());
             let data = store
                 .listed_locks(owner)
                 .into_iter()
@@ -553,7 +553,7 @@ fn contended_locks(store: &Store) -> Vec<Vec<Value>> {
 }
 
 /// The rows of `information_schema.processlist` and of `SHOW PROCESSLIST`.
-pub(super) fn processes(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
+pub(crate) fn processes(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
     let mut rows = Vec::new();
     for session in store.sessions() {
         let state = store.session(session);

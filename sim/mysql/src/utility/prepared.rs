@@ -6,16 +6,16 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Reply, Value};
 
-use super::database::{InnoDb, shows_views};
-use super::errors;
-use super::run::Run;
-use super::statement::{Halt, Parsed};
-use rowlock_loose::ast::{self, Control, Node, Statement};
-use rowlock_loose::errors::syntax;
+use crate::database::{InnoDb, shows_views};
+use crate::errors;
+use crate::session::statement::{Halt, Parsed};
+use crate::storage::journal::Run;
+use rowlock_sql_mysql_sqlite::errors::syntax;
+use rowlock_sql_mysql_sqlite::parse::ast::{self, Control, Node, Statement};
 
 impl InnoDb {
     /// `PREPARE name FROM text`. What was prepared under that name before is gone, even if this fails.
-    pub(super) fn prepare_text(
+    pub(crate) fn prepare_text(
         &mut self,
         session: SessionId,
         (name, from): (&ast::Ident, &Node),
@@ -51,7 +51,7 @@ impl InnoDb {
     }
 
     /// `EXECUTE name USING ..`, from its begin or from where it waited.
-    pub(super) fn execute_prepared(
+    pub(crate) fn execute_prepared(
         &mut self,
         session: SessionId,
         (name, using): (&ast::Ident, &[Node]),
@@ -66,7 +66,7 @@ impl InnoDb {
     }
 
     /// `EXECUTE IMMEDIATE text USING ..`.
-    pub(super) fn execute_immediately(
+    pub(crate) fn execute_immediately(
         &mut self,
         session: SessionId,
         (from, using): (&Node, &[Node]),
@@ -82,7 +82,7 @@ impl InnoDb {
     }
 
     /// `DEALLOCATE PREPARE name`.
-    pub(super) fn deallocate(
+    pub(crate) fn deallocate(
         &mut self,
         session: SessionId,
         name: &ast::Ident,

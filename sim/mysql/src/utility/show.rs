@@ -6,19 +6,19 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Reply, Row, Value};
 
-use super::database::InnoDb;
-use super::flavour::Flavour;
-use super::shape::Shape;
-use super::statement::{Halt, Parsed};
-use super::views::{self, Reader};
-use rowlock_loose::ast::{Filter, Show, TableName};
-use rowlock_loose::catalog::{self, Index, Reference, Table};
-use rowlock_loose::collate::like;
-use rowlock_loose::expr::{Expr, HostFunction};
-use rowlock_loose::types::{Collation, DeclaredType};
+use super::lock_views::{self, Reader};
+use crate::database::InnoDb;
+use crate::flavor::Flavour;
+use crate::session::statement::{Halt, Parsed};
+use crate::storage::layout::Shape;
+use rowlock_sql_mysql_sqlite::catalog::{self, Index, Reference, Table};
+use rowlock_sql_mysql_sqlite::collate::like;
+use rowlock_sql_mysql_sqlite::parse::ast::{Filter, Show, TableName};
+use rowlock_sql_mysql_sqlite::plan::expr::{Expr, HostFunction};
+use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 
 /// A reply with texts and numbers.
-pub(super) fn reply(columns: &[&str], rows: Vec<Vec<Value>>) -> Reply {
+pub(crate) fn reply(columns: &[&str], rows: Vec<Vec<Value>>) -> Reply {
     let column = |name: &&str| Column {
         name: (*name).into(),
         type_name: "varchar".into(),
@@ -32,7 +32,7 @@ pub(super) fn reply(columns: &[&str], rows: Vec<Vec<Value>>) -> Reply {
 
 /// The rows that a filter leaves.
 fn filtered(flavour: Flavour, mut reply: Reply, filter: Option<&Filter>) -> Result<Reply, DbError> {
-    let text = |value: Option<&Value>| super::errors::shown(value.unwrap_or(&Value::Null));
+    let text = |value: Option<&Value>| crate::errors::shown(value.unwrap_or(&Value::Null));
     match filter {
         None => {}
         Some(Filter::Like(pattern)) => {
@@ -48,7 +48,7 @@ fn filtered(flavour: Flavour, mut reply: Reply, filter: Option<&Filter>) -> Resu
                     "where clause"
                 };
                 let message = format!("Unknown column '{}' in '{clause}'", column.name);
-                return Err(super::errors::mysql(1054, "42S22", message).at(column.at));
+                return Err(crate::errors::mysql(1054, "42S22", message).at(column.at));
             };
             let is_it = |value: Option<&Value>| text(value).to_lowercase() == wanted.to_lowercase();
             let fits = |row: &&Row| is_it(row.get(at));
@@ -63,7 +63,7 @@ fn matches(name: &str, pattern: Option<&String>) -> bool {
 }
 
 impl InnoDb {
-    pub(super) fn show(
+    pub(crate) fn show(
         &mut self,
         session: SessionId,
         show: &Show,
@@ -95,7 +95,7 @@ impl InnoDb {
                 let columns = [
                     "Id", "User", "Host", "db", "Command", "Time", "State", "Info", "Progress",
                 ];
-                let mut rows = views::processes(&self.store, reader);
+                let mut rows = lock_views::processes(&self.store, reader);
                 if !self.store.flavour.is_mariadb() {
                     return Ok(reply(&columns[..8], rows));
                 }
@@ -174,7 +174,7 @@ impl InnoDb {
         parsed: &Parsed,
     ) -> Result<Reply, DbError> {
         self.store.reads_globals();
-        let list = super::variables::list(&self.store, session, global);
+        let list = crate::session::variables::list(&self.store, session, global);
         let exact = like.map(|pattern| pattern.trim_end_matches('%').to_lowercase());
         // Variables of servers that are built for debugging.
         if matches!(exact.as_deref(), Some("debug" | "debug_sync")) {
@@ -237,7 +237,7 @@ impl InnoDb {
         let current = self.store.session(session).schema.clone();
         let schema = name.schema.as_ref().map_or(&current, |s| &s.name);
         if *schema != self.store.database
-            && let Some(view) = views::find(self.store.flavour, schema, &name.name.name)
+            && let Some(view) = lock_views::find(self.store.flavour, schema, &name.name.name)
         {
             if full {
                 return Err(DbError::unsupported(
@@ -245,7 +245,7 @@ impl InnoDb {
                     None,
                 ));
             }
-            let rows = views::described(self.store.flavour, &view)?;
+            let rows = lock_views::described(self.store.flavour, &view)?;
             return Ok(reply(&columns, rows));
         }
         let shape = self.shown_table(name)?;
@@ -294,7 +294,7 @@ impl InnoDb {
 }
 
 /// The column `Key` of `DESCRIBE`.
-pub(super) fn key_of(table: &Table, column: usize) -> &'static str {
+pub(crate) fn key_of(table: &Table, column: usize) -> &'static str {
     let leads = |index: &&Index| index.keys.first().and_then(|k| k.column()) == Some(column);
     let in_primary = table.primary().is_some_and(|at| {
         table.indexes[at]
@@ -334,7 +334,7 @@ fn default_text(flavour: Flavour, column: &catalog::Column) -> Result<Option<Str
         Some(Expr::Const(value)) => value,
         Some(expr) => return moment_text(flavour, expr).map(Some),
     };
-    let text = super::errors::shown(value);
+    let text = crate::errors::shown(value);
     let refused = || DbError::unsupported("this DEFAULT in SHOW", None);
     let is_long = |seconds: usize, fsp: u8| {
         let fraction = if fsp > 0 { usize::from(fsp) + 1 } else { 0 };
@@ -374,7 +374,7 @@ fn default_text(flavour: Flavour, column: &catalog::Column) -> Result<Option<Str
 }
 
 /// The column `Extra` of `DESCRIBE`.
-pub(super) fn extra(flavour: Flavour, column: &catalog::Column) -> Result<String, DbError> {
+pub(crate) fn extra(flavour: Flavour, column: &catalog::Column) -> Result<String, DbError> {
     let mut words = Vec::new();
     if column.generated.is_some() {
         words.push(format!(
@@ -398,7 +398,7 @@ pub(super) fn extra(flavour: Flavour, column: &catalog::Column) -> Result<String
 ///
 /// # Errors
 /// `unsupported` where the text depends on what is not kept (display widths of what a query made).
-pub(super) fn type_text(flavour: Flavour, column: &catalog::Column) -> Result<String, DbError> {
+pub(crate) fn type_text(flavour: Flavour, column: &catalog::Column) -> Result<String, DbError> {
     let ty = &column.ty;
     let sized = |name: &str, n: u32| Ok(format!("{name}({n})"));
     let fraction = |name: &str, fsp: u8| match fsp {

@@ -10,13 +10,15 @@ use super::bound::{Around, Bound};
 use super::order::position;
 use super::source::Sink;
 use super::{Exec, Flow, Stop};
-use crate::plan::catalog::{Catalog as _, EnumType, Index, IndexKey, IndexMethod, Table};
-use crate::plan::cost::{Chosen, Pathway, Sizes, Wanted, Ways};
-use crate::plan::expr::compare::compare;
-use crate::plan::expr::{Compare, Expr};
-use crate::plan::query::{From, KeyCondition, KeyOp, RangeKind, Source};
-use crate::plan::types::Type;
 use crate::{RelId, Searched, Store, VersionId, compare_values};
+use rowlock_sql_postgres::plan::catalog::{
+    Catalog as _, EnumType, Index, IndexKey, IndexMethod, Table,
+};
+use rowlock_sql_postgres::plan::cost::{Chosen, Pathway, Sizes, Wanted, Ways};
+use rowlock_sql_postgres::plan::expr::compare::compare;
+use rowlock_sql_postgres::plan::expr::{Compare, Expr};
+use rowlock_sql_postgres::plan::query::{From, KeyCondition, KeyOp, RangeKind, Source};
+use rowlock_sql_postgres::plan::types::Type;
 
 /// What it costs to leave each value of a sub-select in once.
 const UNIQUE: f64 = 0.02;

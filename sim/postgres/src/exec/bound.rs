@@ -4,7 +4,7 @@ use rowlock_model::{Row, Value};
 use smallvec::SmallVec;
 
 use crate::VersionId;
-use crate::plan::expr::{Expr, Scope};
+use rowlock_sql_postgres::plan::expr::{Expr, Scope};
 
 /// What one range-table entry is bound to.
 #[derive(Clone, Debug, Default)]

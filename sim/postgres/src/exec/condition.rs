@@ -10,8 +10,8 @@ use super::bound::{Around, Bound};
 use super::order::Order;
 use super::partition::ancestors_row;
 use super::{Exec, walk};
-use crate::plan::expr::{self, Expr, Host, HostFunction, Scope, SystemColumn};
-use crate::plan::query::{Conjunct, Query, RangeKind, Select, Source, SubPlan};
+use rowlock_sql_postgres::plan::expr::{self, Expr, Host, HostFunction, Scope, SystemColumn};
+use rowlock_sql_postgres::plan::query::{Conjunct, Query, RangeKind, Select, Source, SubPlan};
 
 /// The search of one entry, for one combination of rows of others.
 pub(super) struct Searching {

@@ -13,10 +13,10 @@ use super::partition::Leaf;
 use super::trigger::{Action, columns_set};
 use super::write::{Replaced, set_strength};
 use super::{Exec, Stop, walk};
-use crate::plan::catalog::{Index, Table};
-use crate::plan::expr;
-use crate::plan::write::{ConflictAction, OnConflict};
 use crate::{Birth, Follow, LockOutcome, UniqueCheck, VersionId, WaitPolicy, errors};
+use rowlock_sql_postgres::plan::catalog::{Index, Table};
+use rowlock_sql_postgres::plan::expr;
+use rowlock_sql_postgres::plan::write::{ConflictAction, OnConflict};
 
 /// What came of a speculative insertion.
 enum Speculation {
@@ -207,7 +207,7 @@ impl Exec<'_> {
     fn lock_existing(
         &mut self,
         table: &Table,
-        set: &[crate::plan::write::Assignment],
+        set: &[rowlock_sql_postgres::plan::write::Assignment],
         existing: VersionId,
     ) -> Result<bool, Stop> {
         let outcome = self.store.lock_row(

@@ -5,10 +5,10 @@ use rowlock_model::{Row, Value};
 
 use super::bound::{Around, Bound};
 use super::{Exec, Stop, walk};
-use crate::plan::catalog::{Exclusion, Index, Table};
-use crate::plan::expr;
-use crate::plan::types::Type;
 use crate::{IndexKeyValues, RowLock, UniqueCheck, VersionId, errors};
+use rowlock_sql_postgres::plan::catalog::{Exclusion, Index, Table};
+use rowlock_sql_postgres::plan::expr;
+use rowlock_sql_postgres::plan::types::Type;
 
 impl Exec<'_> {
     /// Computes generated columns and checks `NOT NULL` and `CHECK`.

@@ -13,7 +13,7 @@ use super::bound::Around;
 use super::order::Group;
 use super::select::RowSink;
 use super::{Exec, Flow, Stop};
-use crate::plan::query::{Cte, CteBody, CteId};
+use rowlock_sql_postgres::plan::query::{Cte, CteBody, CteId};
 
 /// How far a common table expression is.
 #[derive(Clone, Debug, Default)]
@@ -134,8 +134,8 @@ impl Exec<'_> {
     fn recursive_rows(
         &mut self,
         place: usize,
-        first: &crate::plan::query::Query,
-        next: &crate::plan::query::Query,
+        first: &rowlock_sql_postgres::plan::query::Query,
+        next: &rowlock_sql_postgres::plan::query::Query,
         all: bool,
         around: Around<'_>,
     ) -> Result<Rc<[Row]>, Stop> {

@@ -1,7 +1,7 @@
 //! Changes of the schema.
 //!
 //! All locks are taken before ([`locks`]), so nothing here waits, and everything is done exactly
-//! once. Entries of the catalogue are replaced whole; see [`super::super::catalog`].
+//! once. Entries of the catalogue are replaced whole; see [`crate::storage::catalog`].
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,20 +12,21 @@ use super::bound::{Around, Bound};
 use super::constraint::{output_text, shown_key};
 use super::run::Done;
 use super::{Exec, Stop};
-use crate::catalog::{Edit, NewName, Schema, TEMPORARY, temporary_schema};
-use crate::plan::catalog::{
+use crate::session::state::Block;
+use crate::storage::catalog::{Edit, NewName, Schema, temporary_schema};
+use crate::{Entry, IndexShape, LockMode, RelId, Tag, VersionId, compare_values, errors};
+use rowlock_sql_postgres::plan::catalog::TEMPORARY;
+use rowlock_sql_postgres::plan::catalog::{
     Check, Column, Counted, EnumType, ForeignKey, Index, IndexMethod, Sequence, Table,
 };
-use crate::plan::cost::estimated_rows;
-use crate::plan::ddl::{AlterTable, Ddl, NewForeignKey};
-use crate::plan::descendants;
-use crate::plan::expr;
-use crate::plan::partition::Bound as Belonging;
-use crate::plan::query::Query;
-use crate::plan::routine::{Argument, ArgumentType};
-use crate::plan::types::{EnumId, Type};
-use crate::session::Block;
-use crate::{Entry, IndexShape, LockMode, RelId, Tag, VersionId, compare_values, errors};
+use rowlock_sql_postgres::plan::cost::estimated_rows;
+use rowlock_sql_postgres::plan::ddl::{AlterTable, Ddl, NewForeignKey};
+use rowlock_sql_postgres::plan::descendants;
+use rowlock_sql_postgres::plan::expr;
+use rowlock_sql_postgres::plan::partition::Bound as Belonging;
+use rowlock_sql_postgres::plan::query::Query;
+use rowlock_sql_postgres::plan::routine::{Argument, ArgumentType};
+use rowlock_sql_postgres::plan::types::{EnumId, Type};
 
 /// Whether the server would read a table from end to end rather than look one row up in an index: that
 /// costs it a little over 8, a page 1, and a row that is read and compared 0.0125 (manual, "Planner

@@ -8,11 +8,11 @@ use super::ddl::resolved;
 use super::partition::ancestors_row;
 use super::{Exec, Stop};
 use crate::RelId;
-use crate::catalog::Edit;
-use crate::plan::catalog::{Catalog as _, Index, RelationId, Table};
-use crate::plan::ddl::NewForeignKey;
-use crate::plan::partition::Bound;
-use crate::plan::{column_map, descendants};
+use crate::storage::catalog::Edit;
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Index, RelationId, Table};
+use rowlock_sql_postgres::plan::ddl::NewForeignKey;
+use rowlock_sql_postgres::plan::partition::Bound;
+use rowlock_sql_postgres::plan::{column_map, descendants};
 
 impl Exec<'_> {
     /// `ATTACH PARTITION`.
@@ -35,7 +35,7 @@ impl Exec<'_> {
         }
         let mut added = Vec::new();
         for key in foreign_keys {
-            let same = |own: &&mut crate::plan::catalog::ForeignKey| {
+            let same = |own: &&mut rowlock_sql_postgres::plan::catalog::ForeignKey| {
                 own.columns == key.columns
                     && key.parent.as_ref().is_some_and(|p| p.id == own.parent)
                     && own.parent_columns == key.parent_columns

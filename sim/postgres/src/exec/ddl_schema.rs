@@ -5,18 +5,18 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Value};
 
 use super::{Exec, Stop};
-use crate::catalog::{Edit, NewName, Schema};
-use crate::plan::catalog::{Catalog as _, Table};
-use crate::plan::qualified;
-use crate::plan::routine::Routine;
+use crate::storage::catalog::{Edit, NewName, Schema};
 use crate::{LockMode, RelId};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
+use rowlock_sql_postgres::plan::qualified;
+use rowlock_sql_postgres::plan::routine::Routine;
 
 /// What is in some schemas, in order of creation.
 struct Contents {
     tables: Vec<Arc<Table>>,
     sequences: Vec<RelId>,
     routines: Vec<Arc<Routine>>,
-    enums: Vec<crate::plan::types::EnumId>,
+    enums: Vec<rowlock_sql_postgres::plan::types::EnumId>,
     /// All of it as messages name it, with the foreign keys of other tables that refer to it.
     named: Vec<String>,
 }

@@ -6,9 +6,9 @@ use rowlock_model::{DbError, Row, Value};
 use super::bound::{Around, Bound};
 use super::constraint::output_text;
 use super::{Exec, Stop};
-use crate::plan::catalog::{Exclusion, Table};
-use crate::plan::expr;
 use crate::{VersionId, errors};
+use rowlock_sql_postgres::plan::catalog::{Exclusion, Table};
+use rowlock_sql_postgres::plan::expr;
 
 impl Exec<'_> {
     /// Checks a new version. With `lenient`, gives whether it is excluded; else that is an error.

@@ -25,15 +25,15 @@ use super::partition::{Leaf, ancestors_row};
 use super::trigger::{Action as Fired, Firing, QueuedTrigger};
 use super::write::Replaced;
 use super::{Exec, Stop};
-use crate::plan::catalog::{Action, ForeignKey, Index, Table, Timing, Trigger};
-use crate::plan::write::Assignment;
-use crate::plan::{column_map, descendants};
-use crate::session::Deferred;
+use crate::session::state::Deferred;
 use crate::{
     Birth, Entry, LockMode, LockOutcome, LockScope, RelId, RowLock, Snapshot, Tag, UniqueCheck,
     VersionId, WaitPolicy, errors,
 };
 use rowlock_engine::world::Digest;
+use rowlock_sql_postgres::plan::catalog::{Action, ForeignKey, Index, Table, Timing, Trigger};
+use rowlock_sql_postgres::plan::write::Assignment;
+use rowlock_sql_postgres::plan::{column_map, descendants};
 
 /// A change of a row that foreign keys may have to look at.
 #[derive(Clone, Debug, PartialEq)]
@@ -832,7 +832,7 @@ impl Exec<'_> {
             .iter()
             .map(|(column, value)| Assignment {
                 column: *column,
-                value: crate::plan::expr::Expr::Const(value.clone()),
+                value: rowlock_sql_postgres::plan::expr::Expr::Const(value.clone()),
             })
             .collect();
         let columns_set = super::trigger::columns_set(&assignments);

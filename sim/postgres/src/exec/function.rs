@@ -8,14 +8,14 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 
 use super::{Exec, Stop};
-use crate::plan::catalog::{Catalog as _, Relation, Sequence};
-use crate::plan::expr::{self, HostFunction, Scope, SetFunction, json};
-use crate::plan::qualified;
-use crate::plan::types::datetime;
-use crate::prepared::is_seat;
-use crate::role::SUPERUSER;
+use crate::txn::two_phase::is_seat;
+use crate::utility::role::SUPERUSER;
 use crate::{AdvisoryKey, Entry, LockMode, LockScope, Store, Tag, WaitPolicy, errors, pid};
-use rowlock_engine::numbers::{random, random_uuid};
+use rowlock_engine::server_ids::{random, random_uuid};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation, Sequence};
+use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SetFunction, json};
+use rowlock_sql_postgres::plan::qualified;
+use rowlock_sql_postgres::plan::types::datetime;
 
 /// What a function that returns nothing returns.
 fn void() -> Value {
@@ -165,9 +165,10 @@ impl Exec<'_> {
             }
             F::RelationName => {
                 let id = int(args, 0);
-                let name = u32::try_from(id)
-                    .ok()
-                    .and_then(|id| self.schema.shown_name(crate::plan::catalog::RelationId(id)));
+                let name = u32::try_from(id).ok().and_then(|id| {
+                    self.schema
+                        .shown_name(rowlock_sql_postgres::plan::catalog::RelationId(id))
+                });
                 Ok(match name {
                     Some(name) => Value::Text(name),
                     None => Value::text(id.to_string()),
@@ -395,7 +396,7 @@ impl Exec<'_> {
     /// The settings that belong to the transaction, as `SHOW` prints them.
     pub(super) fn transaction_setting(&self, name: &str) -> Option<Arc<str>> {
         let modes = self.moment.modes;
-        crate::control::transaction_setting(modes, name)
+        crate::utility::control::transaction_setting(modes, name)
     }
 
     fn set_config(&mut self, args: &[Value]) -> Result<Value, Stop> {

@@ -9,11 +9,11 @@ use super::bound::{Around, Bound};
 use super::order::{Group, Order};
 use super::{Exec, Flow, Stop};
 use crate::RelId;
-use crate::plan::catalog::{IndexMethod, Table};
-use crate::plan::expr::{
+use rowlock_sql_postgres::plan::catalog::{IndexMethod, Table};
+use rowlock_sql_postgres::plan::expr::{
     self, Accumulator, Aggregate, AggregateFunction, Expr, Window, WindowFunction,
 };
-use crate::plan::query::{Access, Grouping, RangeKind, Select};
+use rowlock_sql_postgres::plan::query::{Access, Grouping, RangeKind, Select};
 
 /// A row between the source and the targets.
 struct Line {
@@ -47,7 +47,7 @@ fn extreme_of(table: &Table, aggregate: &Aggregate) -> Option<(RelId, bool)> {
     else {
         return None;
     };
-    let leads = |index: &&crate::plan::catalog::Index| {
+    let leads = |index: &&rowlock_sql_postgres::plan::catalog::Index| {
         index.predicate.is_none()
             && index.method == IndexMethod::BTree
             && index.keys.first().and_then(|key| key.column) == Some(*column as usize)

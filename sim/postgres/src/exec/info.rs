@@ -5,11 +5,13 @@ use std::sync::Arc;
 use rowlock_engine::clock;
 
 use super::walk::{self, Visitor};
-use crate::plan::ddl::Ddl;
-use crate::plan::expr::Expr;
-use crate::plan::query::{Cte, CteBody, Query, RangeEntry, RangeKind, Strength, SubPlan};
-use crate::plan::write::Write;
-use crate::plan::{Plan, PlanKind};
+use rowlock_sql_postgres::plan::ddl::Ddl;
+use rowlock_sql_postgres::plan::expr::Expr;
+use rowlock_sql_postgres::plan::query::{
+    Cte, CteBody, Query, RangeEntry, RangeKind, Strength, SubPlan,
+};
+use rowlock_sql_postgres::plan::write::Write;
+use rowlock_sql_postgres::plan::{Plan, PlanKind};
 
 /// Facts about a planned statement that every run of it needs.
 #[derive(Clone, Debug, Default)]
@@ -30,9 +32,9 @@ pub(crate) struct Info {
     has_instants: bool,
     /// The strength of the first `FOR` clause, if there is one.
     pub(crate) locks_rows: Option<Strength>,
-    /// See [`crate::plan::is_blind`].
+    /// See [`rowlock_sql_postgres::plan::is_blind`].
     pub(crate) is_blind: bool,
-    /// See [`crate::plan::is_bag`].
+    /// See [`rowlock_sql_postgres::plan::is_bag`].
     pub(crate) is_bag: bool,
 }
 
@@ -53,8 +55,8 @@ impl Info {
                 }
             }
         }
-        finder.info.is_blind = crate::plan::is_blind(plan);
-        finder.info.is_bag = crate::plan::is_bag(plan);
+        finder.info.is_blind = rowlock_sql_postgres::plan::is_blind(plan);
+        finder.info.is_bag = rowlock_sql_postgres::plan::is_bag(plan);
         finder.finish()
     }
 }

@@ -12,10 +12,10 @@ use super::bound::{Around, Bound, BoundRows};
 use super::trigger::{Action, columns_set};
 use super::write::Replaced;
 use super::{Exec, Flow, Stop};
-use crate::plan::catalog::Timing;
-use crate::plan::expr;
-use crate::plan::write::{Assignment, Merge, MergeAction, MergeWhen};
 use crate::{RowLock, VersionId};
+use rowlock_sql_postgres::plan::catalog::Timing;
+use rowlock_sql_postgres::plan::expr;
+use rowlock_sql_postgres::plan::write::{Assignment, Merge, MergeAction, MergeWhen};
 
 /// What came of the actions for a row that matched.
 enum Matched {

@@ -24,6 +24,7 @@
 //! | `traces.rs`, `condition.rs` | what has a statement searched for, and read |
 //! | `ddl.rs`, `ddl_*.rs` | changes of the schema |
 
+mod access_path;
 mod bound;
 mod condition;
 mod conflict;
@@ -49,7 +50,6 @@ mod traces;
 mod trigger;
 mod view;
 mod walk;
-mod way;
 mod write;
 
 use std::rc::Rc;
@@ -65,16 +65,16 @@ pub(crate) use self::foreign_key::Event;
 pub(crate) use self::info::{Info, locking_query};
 pub(super) use self::routine::FrameEnd;
 pub(crate) use self::view::{view, view_name};
-use super::catalog::Schema;
-use super::session::Modes;
-use super::{
+use crate::session::state::Modes;
+use crate::storage::catalog::Schema;
+use crate::{
     Follow, IndexKeyValues, LockOutcome, RelId, RowLock, Run, Snapshot, Stop, Store, VersionId,
     WaitPolicy,
 };
-use crate::plan::expr::{self, HostFunction, Scope, SystemColumn};
-use crate::plan::query::{SubPlan, Wanted};
-use crate::plan::routine::Routine;
-use crate::plan::types::Type;
+use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SystemColumn};
+use rowlock_sql_postgres::plan::query::{SubPlan, Wanted};
+use rowlock_sql_postgres::plan::routine::Routine;
+use rowlock_sql_postgres::plan::types::Type;
 
 /// Whether whoever takes rows wants more of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

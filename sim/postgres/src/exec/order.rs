@@ -7,9 +7,9 @@ use rowlock_model::Value;
 
 use super::Exec;
 use crate::compare_values;
-use crate::plan::catalog::{Catalog as _, EnumType};
-use crate::plan::query::SortKey;
-use crate::plan::types::Type;
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, EnumType};
+use rowlock_sql_postgres::plan::query::SortKey;
+use rowlock_sql_postgres::plan::types::Type;
 
 /// `ORDER BY`, ready to compare rows.
 #[derive(Clone, Debug)]

@@ -9,12 +9,12 @@ use rowlock_model::{DbError, Row, Value};
 use super::bound::{Around, Bound};
 use super::constraint::{failing_row, output_text};
 use super::{Exec, Stop};
-use crate::plan::catalog::{Catalog as _, Table};
-use crate::plan::partition::Bound as Belonging;
-use crate::plan::query::RangeEntry;
-use crate::plan::write::Assignment;
-use crate::plan::{column_map, descendants};
 use crate::{LockMode, RelId, VersionId};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
+use rowlock_sql_postgres::plan::partition::Bound as Belonging;
+use rowlock_sql_postgres::plan::query::RangeEntry;
+use rowlock_sql_postgres::plan::write::Assignment;
+use rowlock_sql_postgres::plan::{column_map, descendants};
 
 /// Outside any row.
 const NOWHERE: Around<'static> = Around {

@@ -5,10 +5,10 @@ use rowlock_model::{Row, Value};
 use super::bound::Around;
 use super::{Exec, Flow, Stop};
 use crate::Entry;
-use crate::control::lock_mode;
-use crate::plan::query::Query;
-use crate::plan::write::Write;
-use crate::plan::{Plan, PlanKind};
+use crate::utility::control::lock_mode;
+use rowlock_sql_postgres::plan::query::Query;
+use rowlock_sql_postgres::plan::write::Write;
+use rowlock_sql_postgres::plan::{Plan, PlanKind};
 
 /// What a statement did.
 #[derive(Debug, Default)]

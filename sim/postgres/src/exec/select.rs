@@ -12,13 +12,13 @@ use rowlock_model::{Row, Value};
 use super::bound::{Around, Bound};
 use super::order::Group;
 use super::{Exec, Flow, Stop};
-use crate::plan::cost::Wanted;
-use crate::plan::expr::{self, Scope};
-use crate::plan::query::{
+use crate::{LockOutcome, RowLock, WaitPolicy, errors};
+use rowlock_sql_postgres::plan::cost::Wanted;
+use rowlock_sql_postgres::plan::expr::{self, Scope};
+use rowlock_sql_postgres::plan::query::{
     Body, Distinct, OnBusy, Query, RangeKind, RowLock as LockClause, Select, SetOp, SortKey,
     Source, Strength,
 };
-use crate::{LockOutcome, RowLock, WaitPolicy, errors};
 
 /// What takes the rows of a query.
 pub(super) type RowSink<'s> = &'s mut dyn FnMut(&mut Exec<'_>, Row) -> Result<Flow, Stop>;

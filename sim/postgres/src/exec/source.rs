@@ -14,18 +14,18 @@ use std::rc::Rc;
 
 use rowlock_model::{Row, Value};
 
+use super::access_path::Membership;
 use super::bound::{Around, Bound};
-use super::way::Membership;
 use super::{Exec, Flow, Stop};
-use crate::plan::catalog::Table;
-use crate::plan::cost::{Chosen, Wanted};
-use crate::plan::expr::compare::compare;
-use crate::plan::expr::{self, Compare, Expr, Host as _, Scope, SetFunction};
-use crate::plan::query::{
+use crate::{VersionId, compare_values};
+use rowlock_sql_postgres::plan::catalog::Table;
+use rowlock_sql_postgres::plan::cost::{Chosen, Wanted};
+use rowlock_sql_postgres::plan::expr::compare::compare;
+use rowlock_sql_postgres::plan::expr::{self, Compare, Expr, Host as _, Scope, SetFunction};
+use rowlock_sql_postgres::plan::query::{
     Access, Body, Conjunct, CteBody, From, Join, KeyCondition, KeyOp, Query, RangeEntry, RangeKind,
     Source,
 };
-use crate::{VersionId, compare_values};
 
 /// What takes the rows of a source.
 pub(super) type Sink<'s> = &'s mut dyn FnMut(&mut Exec<'_>, &mut [Bound]) -> Result<Flow, Stop>;

@@ -9,11 +9,11 @@ use super::bound::{Around, Bound};
 use super::partition::ancestors_row;
 use super::source::{Sink, is_whole};
 use super::{Exec, Flow, Stop};
-use crate::plan::catalog::{Index, IndexMethod, RelationId, Sequence, Table};
-use crate::plan::expr::{Scope, SystemColumn};
-use crate::plan::query::{KeyCondition, KeyOp};
-use crate::plan::types::Type;
 use crate::{Searched, VersionId, compare_values};
+use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, RelationId, Sequence, Table};
+use rowlock_sql_postgres::plan::expr::{Scope, SystemColumn};
+use rowlock_sql_postgres::plan::query::{KeyCondition, KeyOp};
+use rowlock_sql_postgres::plan::types::Type;
 
 /// What an index gives for some conditions.
 #[derive(Default)]

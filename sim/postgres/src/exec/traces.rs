@@ -11,9 +11,9 @@ use super::condition::{Cut, Searching, sorted_by};
 use super::order::Order;
 use super::write::Replaced;
 use super::{Exec, Flow, Stop};
-use crate::plan::expr::{Aggregate, AggregateFunction, Expr};
-use crate::plan::query::{OnBusy, Query, RowLock, Select, Source};
 use crate::{LockOutcome, Store, VersionId};
+use rowlock_sql_postgres::plan::expr::{Aggregate, AggregateFunction, Expr};
+use rowlock_sql_postgres::plan::query::{OnBusy, Query, RowLock, Select, Source};
 
 /// A version of a row that an entry of the range table was bound to.
 struct Met {

@@ -9,36 +9,16 @@
 use std::sync::Arc;
 
 use rowlock_model::{Row, Value};
+pub(super) use rowlock_sql_postgres::plan::trigger::Action;
+use rowlock_sql_postgres::plan::trigger::is_of_kind;
 use smallvec::SmallVec;
 
 use super::bound::{Around, Bound};
 use super::write::Replaced;
 use super::{Exec, Stop};
-use crate::plan::catalog::{Table, Timing, Trigger};
-use crate::plan::expr;
 use crate::{Follow, LockOutcome, RelId, RowLock, VersionId, WaitPolicy, errors};
-
-/// What a statement does to a table, for triggers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
-    /// `INSERT`.
-    Insert,
-    /// `UPDATE`.
-    Update,
-    /// `DELETE`.
-    Delete,
-}
-
-impl Action {
-    /// `TG_OP`.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Action::Insert => "INSERT",
-            Action::Update => "UPDATE",
-            Action::Delete => "DELETE",
-        }
-    }
-}
+use rowlock_sql_postgres::plan::catalog::{Table, Timing, Trigger};
+use rowlock_sql_postgres::plan::expr;
 
 /// One firing of a trigger.
 #[derive(Clone, Copy)]
@@ -53,32 +33,6 @@ pub(super) struct Firing<'f> {
     pub(super) old: Option<&'f Row>,
     /// `NEW`.
     pub(super) new: Option<&'f Row>,
-}
-
-impl Table {
-    /// Whether a trigger has a table of the changed rows.
-    pub(super) fn asks_for_changes(&self) -> bool {
-        let mut triggers = self.triggers.iter();
-        triggers.any(|t| t.old_table.is_some() || t.new_table.is_some())
-    }
-
-    /// Whether there is a trigger of this kind.
-    pub(super) fn has_triggers(&self, timing: Timing, each_row: bool, action: Action) -> bool {
-        self.triggers
-            .iter()
-            .any(|t| is_of_kind(t, timing, each_row, action))
-    }
-}
-
-fn is_of_kind(t: &Trigger, timing: Timing, each_row: bool, action: Action) -> bool {
-    t.enabled
-        && t.timing == timing
-        && t.each_row == each_row
-        && match action {
-            Action::Insert => t.insert,
-            Action::Update => t.update,
-            Action::Delete => t.delete,
-        }
 }
 
 /// The triggers of a kind, in the order in which they fire. `set`: the columns that an update
@@ -342,7 +296,9 @@ pub(super) struct Changed {
 }
 
 /// The columns that assignments are made to.
-pub(super) fn columns_set(set: &[crate::plan::write::Assignment]) -> SmallVec<[usize; 4]> {
+pub(super) fn columns_set(
+    set: &[rowlock_sql_postgres::plan::write::Assignment],
+) -> SmallVec<[usize; 4]> {
     set.iter().map(|a| a.column).collect()
 }
 

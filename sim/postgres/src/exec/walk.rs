@@ -1,11 +1,13 @@
 //! Walking over plans, in the order in which the server analyses a statement.
 
-use crate::plan::expr::{Aggregate, Expr, Volatility, WindowFunction};
-use crate::plan::query::{
+use rowlock_sql_postgres::plan::expr::{Aggregate, Expr, Volatility, WindowFunction};
+use rowlock_sql_postgres::plan::query::{
     Access, Body, Conjunct, Cte, CteBody, From, Query, RangeEntry, RangeKind, Select, Source,
     SubPlan,
 };
-use crate::plan::write::{ConflictAction, Delete, Insert, Merge, MergeAction, Update, Write};
+use rowlock_sql_postgres::plan::write::{
+    ConflictAction, Delete, Insert, Merge, MergeAction, Update, Write,
+};
 
 /// What is told about each part of a plan, outer parts before inner ones.
 pub(super) trait Visitor {

@@ -18,13 +18,13 @@ use super::partition::Leaf;
 use super::select::RowSink;
 use super::trigger::{Action, columns_set};
 use super::{Exec, Flow, Stop};
-use crate::plan::catalog::{Table, Timing};
-use crate::plan::expr::Host as _;
-use crate::plan::query::{Cte, Source};
-use crate::plan::write::{
+use crate::{Follow, LockOutcome, RowLock, VersionId, WaitPolicy, WriteOutcome, errors};
+use rowlock_sql_postgres::plan::catalog::{Table, Timing};
+use rowlock_sql_postgres::plan::expr::Host as _;
+use rowlock_sql_postgres::plan::query::{Cte, Source};
+use rowlock_sql_postgres::plan::write::{
     Assignment, ConflictAction, Delete, Insert, OnConflict, Returning, Update, Write,
 };
-use crate::{Follow, LockOutcome, RowLock, VersionId, WaitPolicy, WriteOutcome, errors};
 
 impl Exec<'_> {
     /// Runs a write and gives the rows of its `RETURNING` to `sink`. Returns how many rows it
@@ -317,7 +317,7 @@ impl Exec<'_> {
         // It went into a partition that the statement did not read.
         let table = self.table(stored);
         let leaf = Leaf {
-            map: crate::plan::column_map(&update.table, &table),
+            map: rowlock_sql_postgres::plan::column_map(&update.table, &table),
             table,
         };
         self.bind_of(&leaf, version)

@@ -5,7 +5,7 @@ use rowlock_model::schedule::SessionId;
 
 use super::queue::Place;
 use super::{LockMode, LockQueue, LockScope, Modes, Tag, WaitPolicy, WaitRecord};
-use crate::object::name;
+use crate::storage::object::name;
 use crate::{Entry, Object, Run, Stop, Store, Suspended, VersionId, Xid};
 use rowlock_engine::world::Slot;
 

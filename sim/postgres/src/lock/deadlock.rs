@@ -11,7 +11,7 @@ use rowlock_model::schedule::SessionId;
 
 use super::{LockMode, LockQueue, Tag, conflicts};
 use crate::Store;
-use crate::object::name;
+use crate::storage::object::name;
 
 /// A cycle of waits: each session waits for the next, the last for the first.
 #[derive(Clone, Debug, PartialEq, Eq)]

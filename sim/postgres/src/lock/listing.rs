@@ -11,8 +11,8 @@
 use rowlock_model::schedule::SessionId;
 
 use super::{LockMode, LockScope, Modes, Tag, WaitRecord};
-use crate::object::{Key, name};
-use crate::prepared::is_seat;
+use crate::storage::object::{Key, name};
+use crate::txn::two_phase::is_seat;
 use crate::{Object, RelId, Store, Xid};
 
 /// How many relations a session can lock by its fast path.

@@ -9,9 +9,11 @@
 mod acquire;
 mod deadlock;
 mod listing;
+pub(crate) mod pause;
 mod queue;
 mod release;
 mod report;
+pub(crate) mod row;
 
 use std::hash::Hash;
 
@@ -22,9 +24,9 @@ pub use self::deadlock::{Deadlock, DeadlockCheck};
 pub use self::listing::HeldLock;
 pub(super) use self::listing::{SHARED, is_shared};
 pub use self::queue::{LockQueue, Waiter};
-use super::{Key, Object, RelId, Store, VersionId, Xid};
-pub use crate::sql::control::TableLockMode as LockMode;
+use crate::{Key, Object, RelId, Store, VersionId, Xid};
 use rowlock_engine::world::{Digest, World};
+pub use rowlock_sql_postgres::parse::control::TableLockMode as LockMode;
 
 /// A set of modes, one bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -9,11 +9,11 @@
 
 use rowlock_model::schedule::SessionId;
 
-use super::{Run, Snapshot, Stop, Store, Suspended, VersionId};
+use crate::{Run, Snapshot, Stop, Store, Suspended, VersionId};
 
 impl Store {
     /// Whether statements pause before row locks.
-    pub(super) fn set_pauses(&mut self, pauses: bool) {
+    pub(crate) fn set_pauses(&mut self, pauses: bool) {
         self.pauses = pauses;
     }
 
@@ -21,7 +21,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Stop::Wait`]: it pauses. The next run goes on from here.
-    pub(super) fn pause_before(
+    pub(crate) fn pause_before(
         &self,
         run: &mut Run,
         snapshot: &Snapshot,
@@ -42,7 +42,7 @@ impl Store {
     }
 
     /// A row, for a person: `job (0,2)`.
-    pub(super) fn row_name(&self, version: VersionId) -> String {
+    pub(crate) fn row_name(&self, version: VersionId) -> String {
         let (page, item) = self.ctid(version);
         let (schema, _) = self.catalog_unrecorded().view(None);
         let table = self.version(version).table;

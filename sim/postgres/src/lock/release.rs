@@ -3,7 +3,7 @@
 use rowlock_model::schedule::SessionId;
 
 use super::{LockMode, Modes, Tag};
-use crate::object::name;
+use crate::storage::object::name;
 use crate::{Store, Xid};
 
 impl Store {

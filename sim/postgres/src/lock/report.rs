@@ -3,7 +3,7 @@
 use rowlock_model::schedule::SessionId;
 
 use super::{AdvisoryKey, Tag, WaitRecord};
-use crate::prepared::is_seat;
+use crate::txn::two_phase::is_seat;
 use crate::{Object, RelId, Store};
 use rowlock_engine::database::Wait;
 

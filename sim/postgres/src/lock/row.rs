@@ -13,11 +13,11 @@ use std::hash::Hash;
 use rowlock_model::schedule::SessionId;
 use smallvec::SmallVec;
 
-use super::errors;
-use super::lock::{LockMode, LockScope, Request, Tag, WaitPolicy, deadlock_error};
-use super::object::name;
-use super::version::{Birth, Hold, Version};
-use super::{Entry, Holder, Object, Run, Snapshot, Stop, Store, Suspended, VersionId, Xid};
+use super::{LockMode, LockScope, Request, Tag, WaitPolicy, deadlock_error};
+use crate::errors;
+use crate::storage::object::name;
+use crate::storage::version::{Birth, Hold, Version};
+use crate::{Entry, Holder, Object, Run, Snapshot, Stop, Store, Suspended, VersionId, Xid};
 use rowlock_engine::world::{Digest, World};
 
 /// The four strengths, weakest first.
@@ -75,7 +75,7 @@ impl Follow {
         }
     }
 
-    /// For locking the newest version after [`WriteOutcome::Updated`](super::WriteOutcome::Updated).
+    /// For locking the newest version after [`WriteOutcome::Updated`](crate::WriteOutcome::Updated).
     pub const RECHECK: Follow = Follow {
         to_newest: true,
         newer_too: false,
@@ -110,7 +110,7 @@ pub enum LockOutcome {
 }
 
 impl LockOutcome {
-    pub(super) fn digest(&self, rank: impl Fn(VersionId) -> u64, digest: &mut Digest) {
+    pub(crate) fn digest(&self, rank: impl Fn(VersionId) -> u64, digest: &mut Digest) {
         std::mem::discriminant(self).hash(digest);
         match self {
             LockOutcome::LockedNewer(version) => digest.word(rank(*version)),
@@ -122,7 +122,7 @@ impl LockOutcome {
 
 /// What the newest state of a version means for a command that wants to lock or change it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(crate) enum Standing {
     /// Free.
     Free,
     /// Made by a later command of the own transaction, or ended by an earlier one.
@@ -184,7 +184,7 @@ impl RowLockState {
         }
     }
 
-    pub(super) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
+    pub(crate) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         std::mem::discriminant(&self.stage).hash(digest);
         match &self.stage {
             Stage::Look => {}
@@ -535,7 +535,7 @@ impl Store {
 
     /// The transaction ids of other sessions whose hold on a version conflicts with a strength, in
     /// the order in which one waits for them.
-    pub(super) fn conflicting(
+    pub(crate) fn conflicting(
         &self,
         version: VersionId,
         session: SessionId,
@@ -549,7 +549,7 @@ impl Store {
     }
 
     /// What the newest state of a version means for the session's command `cid`.
-    pub(super) fn standing(&self, session: SessionId, cid: u32, id: VersionId) -> Standing {
+    pub(crate) fn standing(&self, session: SessionId, cid: u32, id: VersionId) -> Standing {
         let version = self.version(id);
         if let Birth::Running { owner, cid: made } = version.birth
             && (owner.session != session || made >= cid)
@@ -575,7 +575,7 @@ impl Store {
     }
 
     /// Records a hold of the session's innermost level in a version; gives that version.
-    pub(super) fn hold(&mut self, session: SessionId, id: VersionId, hold: Hold) -> &mut Version {
+    pub(crate) fn hold(&mut self, session: SessionId, id: VersionId, hold: Hold) -> &mut Version {
         let xid = self.ensure_xid(session);
         let owner = self.note_touched(session, id);
         self.note_xmax(id, xid, hold);
@@ -590,7 +590,7 @@ impl Store {
     }
 
     #[inline]
-    pub(super) fn read_row_lock(&mut self, id: VersionId) {
+    pub(crate) fn read_row_lock(&mut self, id: VersionId) {
         if self.world.footprint.is_on() && self.world.is_present(id) {
             let version = self.version(id);
             let name = name::row_lock(version.table, version.position);

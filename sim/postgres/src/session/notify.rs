@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 
-use super::object::name;
-use super::session::Block;
-use super::{Object, SessionState, Store};
+use super::state::Block;
+use crate::storage::object::name;
+use crate::{Object, SessionState, Store};
 use rowlock_engine::world::{Digest, World};
 
 /// A message, as it is sent to who listens.
@@ -31,7 +31,7 @@ pub struct Message {
 
 /// A change of what a session listens to, made at its commit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Action {
+pub(crate) enum Action {
     /// `LISTEN`.
     Listen(Arc<str>),
     /// `UNLISTEN`.
@@ -87,11 +87,11 @@ fn queue_end(end: u64, channel: &str, payload: &str) -> u64 {
 
 impl Notifying {
     /// Whether the open transaction has anything to say or to change.
-    pub(super) fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         !self.actions.is_empty() || !self.said.is_empty()
     }
 
-    pub(super) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
+    pub(crate) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         if !self.has_listened && !self.is_pending() {
             return;
         }
@@ -121,7 +121,7 @@ impl Store {
     }
 
     /// `LISTEN`, `UNLISTEN` in the open transaction.
-    pub(super) fn ask_to_listen(&mut self, session: SessionId, action: Action) {
+    pub(crate) fn ask_to_listen(&mut self, session: SessionId, action: Action) {
         let level = self.level(session);
         let mine = &self.session(session).notifying;
         let is_listen = matches!(action, Action::Listen(_));
@@ -132,7 +132,7 @@ impl Store {
     }
 
     /// `NOTIFY` in the open transaction.
-    pub(super) fn notify(&mut self, session: SessionId, channel: &str, payload: &str) {
+    pub(crate) fn notify(&mut self, session: SessionId, channel: &str, payload: &str) {
         let level = self.level(session);
         let mine = &self.session(session).notifying;
         let same = |(l, c, p): &(u8, Arc<str>, Arc<str>)| {
@@ -145,7 +145,7 @@ impl Store {
     }
 
     /// A savepoint at `level` is released into its parent.
-    pub(super) fn release_notifying(&mut self, session: SessionId, level: u8) {
+    pub(crate) fn release_notifying(&mut self, session: SessionId, level: u8) {
         if !self.session(session).notifying.is_pending() {
             return;
         }
@@ -164,7 +164,7 @@ impl Store {
     }
 
     /// What was said and asked for at `level` and deeper is not.
-    pub(super) fn forget_notifying(&mut self, session: SessionId, level: u8) {
+    pub(crate) fn forget_notifying(&mut self, session: SessionId, level: u8) {
         if self.session(session).notifying.is_pending() {
             let mine = self.notifying_mut(session);
             mine.actions.retain(|(at, _)| *at < level);
@@ -173,7 +173,7 @@ impl Store {
     }
 
     /// At a commit: what the transaction says goes out, and it listens to what it asked for.
-    pub(super) fn commit_notifying(&mut self, session: SessionId) {
+    pub(crate) fn commit_notifying(&mut self, session: SessionId) {
         if !self.session(session).notifying.is_pending() {
             return;
         }
@@ -228,7 +228,7 @@ impl Store {
     }
 
     /// The session listens to nothing any more.
-    pub(super) fn stop_listening(&mut self, session: SessionId) {
+    pub(crate) fn stop_listening(&mut self, session: SessionId) {
         if !self.session(session).notifying.listens {
             return;
         }
@@ -243,7 +243,7 @@ impl Store {
     }
 
     /// The messages that can be sent now, each with the session that hears it.
-    pub(super) fn hear(&mut self) -> Vec<(SessionId, Message)> {
+    pub(crate) fn hear(&mut self) -> Vec<(SessionId, Message)> {
         let mut heard = Vec::new();
         let end = self.world.counters().notified;
         for listener in self.server().listeners.clone() {
@@ -265,20 +265,20 @@ impl Store {
 
     /// Whether anybody listens.
     #[inline]
-    pub(super) fn has_listeners(&self) -> bool {
+    pub(crate) fn has_listeners(&self) -> bool {
         !self.server().listeners.is_empty()
     }
 
     /// A step of a session has ended: if it listens, others' messages depend on where it stands.
     #[inline]
-    pub(super) fn record_listening(&mut self, session: SessionId) {
+    pub(crate) fn record_listening(&mut self, session: SessionId) {
         if self.session(session).notifying.listens {
             self.world.footprint.write(name::NOTIFICATIONS);
         }
     }
 
     /// `pg_notification_queue_usage()`: the part of the queue that somebody has not read yet.
-    pub(super) fn notification_queue_usage(&mut self) -> f64 {
+    pub(crate) fn notification_queue_usage(&mut self) -> f64 {
         self.world.footprint.read(name::NOTIFICATIONS);
         let end = self.world.counters().notified;
         let listeners = self.server().listeners.iter();

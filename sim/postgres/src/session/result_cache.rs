@@ -10,7 +10,7 @@ const MOST_OF_ONE: usize = 8;
 
 /// The first replies that each statement has given. They are no part of the state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Replies {
+pub(crate) struct Replies {
     all: Vec<Reply>,
     /// Places in `all`, by statement.
     given: Vec<Vec<u32>>,
@@ -19,7 +19,7 @@ pub(super) struct Replies {
 impl Replies {
     /// The number of a reply, unless its statement has given too many others.
     #[inline]
-    pub(super) fn number(&mut self, statement: StatementId, reply: &Reply) -> Option<u32> {
+    pub(crate) fn number(&mut self, statement: StatementId, reply: &Reply) -> Option<u32> {
         let at = statement.0 as usize;
         let given = self.given.get(at).map_or(&[][..], Vec::as_slice);
         let known = given
@@ -43,7 +43,7 @@ impl Replies {
     }
 
     /// The reply that has this number.
-    pub(super) fn get(&self, number: u32) -> &Reply {
+    pub(crate) fn get(&self, number: u32) -> &Reply {
         &self.all[number as usize]
     }
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Isolation};
 use smallvec::SmallVec;
 
-use super::errors;
+use crate::errors;
 use rowlock_engine::world::{Digest, Renaming};
 
 /// The values in force in one session.
@@ -146,7 +146,7 @@ fn stored(name: &str) -> Option<&'static str> {
         .iter()
         .find(|(n, _)| *n == name)
         .map(|(_, default)| *default)
-        .or_else(|| crate::parameters::default_of(name))
+        .or_else(|| crate::session::parameters::default_of(name))
 }
 
 impl Settings {

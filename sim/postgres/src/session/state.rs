@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Isolation, Reply, TransactionStatus};
 
-use super::cursor::Cursor;
 use super::notify::Notifying;
 use super::settings::{SettingStack, Settings};
-use super::{Object, RelId, Run, Snapshot, VersionId};
+use crate::utility::cursor::Cursor;
+use crate::{Object, RelId, Run, Snapshot, VersionId};
 use rowlock_engine::database::{Answer, Request};
 use rowlock_engine::world::{Digest, World};
 
@@ -69,11 +69,11 @@ pub(crate) struct Deferred {
     /// The name of the constraint.
     pub(crate) constraint: Arc<str>,
     /// What happened.
-    pub(crate) event: super::exec::Event,
+    pub(crate) event: crate::exec::Event,
     /// To which table.
     pub(crate) changed: RelId,
     /// The new version; of a deleted row, the old one.
-    pub(crate) version: super::VersionId,
+    pub(crate) version: crate::VersionId,
     /// The nesting level that queued it.
     pub(crate) level: u8,
 }
@@ -245,7 +245,7 @@ impl SessionState {
     }
 
     /// Adds everything that decides the session's future to `digest`. Versions are named by
-    /// [`Store::rank`](super::Store::rank), so that equal states have equal digests.
+    /// [`Store::rank`](crate::Store::rank), so that equal states have equal digests.
     pub fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         if let Some(error) = &self.gone {
             digest.word(1);

@@ -8,24 +8,24 @@ use rowlock_engine::trace::Trace;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Dialect, Isolation, Reply, Value};
 
-use super::catalog::Schema;
-use super::exec::{Exec, Info, Moment, locking_query};
-use super::object::name;
-use super::session::{Block, Deferred, Modes, Transaction, Waiting};
-use super::{
-    LockScope, Postgres, RelId, Run, Snapshot, Stop, Store, Tag, WaitPolicy, control, errors,
-};
-use crate::plan::ddl::Ddl;
-use crate::plan::types::Type;
-use crate::plan::variables::Variables;
-use crate::plan::{Plan, PlanKind, Rejected, TableLock, lower, lower_inside, lower_sent};
-use crate::sql::{self, Statement, StatementKind};
+use super::state::{Block, Deferred, Modes, Transaction, Waiting};
+use crate::exec::{Exec, Info, Moment, locking_query};
+use crate::storage::catalog::Schema;
+use crate::storage::object::name;
+use crate::utility::control;
+use crate::{LockScope, Postgres, RelId, Run, Snapshot, Stop, Store, Tag, WaitPolicy, errors};
+use rowlock_sql_postgres::parse::{self, Statement, StatementKind};
+use rowlock_sql_postgres::plan::ddl::Ddl;
+use rowlock_sql_postgres::plan::lower;
+use rowlock_sql_postgres::plan::types::Type;
+use rowlock_sql_postgres::plan::variables::Variables;
+use rowlock_sql_postgres::plan::{Plan, PlanKind, Rejected, TableLock, lower_inside, lower_sent};
 
 /// A statement that was parsed, with the plans made of it.
 #[derive(Debug)]
-pub(super) struct Parsed {
+pub(crate) struct Parsed {
     /// The statement.
-    pub(super) statement: Statement,
+    pub(crate) statement: Statement,
     /// The last plan; sessions mostly see one schema and send one kind of arguments.
     plan: RefCell<Option<Cached>>,
 }
@@ -41,35 +41,35 @@ struct Cached {
 
 /// A plan with what its runs need.
 #[derive(Debug)]
-pub(super) struct Planned {
-    pub(super) plan: Plan,
-    pub(super) info: Rc<Info>,
-    pub(super) columns: Arc<[Column]>,
-    pub(super) tag: Arc<str>,
+pub(crate) struct Planned {
+    pub(crate) plan: Plan,
+    pub(crate) info: Rc<Info>,
+    pub(crate) columns: Arc<[Column]>,
+    pub(crate) tag: Arc<str>,
 }
 
 /// One attempt to run a statement: the first, or one that goes on after a wait.
 #[derive(Clone, Debug)]
-pub(super) struct Attempt {
+pub(crate) struct Attempt {
     /// The journal.
-    pub(super) run: Run,
+    pub(crate) run: Run,
     /// Whether the statement begins now.
-    pub(super) fresh: bool,
+    pub(crate) fresh: bool,
     /// The sleep in which it was suspended is over.
-    pub(super) slept: bool,
+    pub(crate) slept: bool,
     /// When the statement began.
-    pub(super) start_micros: i64,
+    pub(crate) start_micros: i64,
     /// Names the schema of its plan.
-    pub(super) stamp: u64,
+    pub(crate) stamp: u64,
     /// Notices that were sent already: a statement that is run again raises them again.
-    pub(super) told: usize,
+    pub(crate) told: usize,
     /// Tables into which the statement has begun to insert.
-    pub(super) opened: Vec<RelId>,
+    pub(crate) opened: Vec<RelId>,
 }
 
 /// Why a statement did not end with a reply.
 #[derive(Debug)]
-pub(super) enum Halt {
+pub(crate) enum Halt {
     /// It waits; its journal is in the attempt.
     Wait(Waiting),
     /// It failed.
@@ -84,7 +84,7 @@ impl From<DbError> for Halt {
 
 impl Attempt {
     /// A statement that begins.
-    pub(super) fn first(session: SessionId, start_micros: i64) -> Attempt {
+    pub(crate) fn first(session: SessionId, start_micros: i64) -> Attempt {
         Attempt {
             run: Run::new(session),
             fresh: true,
@@ -98,7 +98,7 @@ impl Attempt {
 
     /// Becomes [`first`](Self::first) of another statement, and keeps its memory.
     #[inline]
-    pub(super) fn reset(&mut self, session: SessionId, micros: i64) {
+    pub(crate) fn reset(&mut self, session: SessionId, micros: i64) {
         let Attempt {
             run,
             fresh,
@@ -116,7 +116,7 @@ impl Attempt {
 
 impl Planned {
     /// A change of the schema that changes nothing.
-    pub(super) fn no_change(schema: &Schema) -> Planned {
+    pub(crate) fn no_change(schema: &Schema) -> Planned {
         let ddl = Ddl::DropTables {
             tables: Vec::new(),
             missing: Vec::new(),
@@ -152,13 +152,13 @@ impl Planned {
 ///
 /// # Errors
 /// Those of its analysis; 42601 for anything but one statement.
-pub(super) fn plan_of(
+pub(crate) fn plan_of(
     text: &str,
     schema: &Schema,
     types: &[Type],
     variables: &Variables,
 ) -> Result<Planned, Rejected> {
-    let statements = sql::parse(text, Dialect::Postgres)?;
+    let statements = parse::parse(text, Dialect::Postgres)?;
     let [statement] = &statements[..] else {
         return Err(
             DbError::unsupported("a command of several statements in a function", None).into(),
@@ -177,7 +177,7 @@ pub(super) fn plan_of(
 }
 
 impl Parsed {
-    pub(super) fn new(statement: Statement) -> Parsed {
+    pub(crate) fn new(statement: Statement) -> Parsed {
         Parsed {
             statement,
             plan: RefCell::new(None),
@@ -186,7 +186,7 @@ impl Parsed {
 
     /// Its plan for arguments like these, in a schema with its stamp.
     #[inline]
-    pub(super) fn planned(
+    pub(crate) fn planned(
         &self,
         values: &[Value],
         schema: &Schema,
@@ -230,13 +230,13 @@ impl Parsed {
 
 impl Postgres {
     /// The schema that a session sees.
-    pub(super) fn schema(&mut self, session: SessionId) -> Rc<Schema> {
+    pub(crate) fn schema(&mut self, session: SessionId) -> Rc<Schema> {
         self.store.schema_of(session).0
     }
 
     /// Runs a statement. `last`: nothing follows it in its message, so an implicit transaction ends.
     #[inline(always)]
-    pub(super) fn statement(
+    pub(crate) fn statement(
         &mut self,
         session: SessionId,
         parsed: &Parsed,
@@ -254,9 +254,10 @@ impl Postgres {
             }
         }
         let reply = match &parsed.statement.kind {
-            StatementKind::Control(crate::sql::control::Control::Execute { name, args }) => {
-                self.execute_named(session, name, args, parsed, attempt)?
-            }
+            StatementKind::Control(rowlock_sql_postgres::parse::control::Control::Execute {
+                name,
+                args,
+            }) => self.execute_named(session, name, args, parsed, attempt)?,
             StatementKind::Control(c) => {
                 if control::takes_snapshot(c) && self.store.session(session).transaction.is_some() {
                     self.first_snapshot(session, self.modes(session))?;
@@ -283,7 +284,7 @@ impl Postgres {
 
     /// Opens a transaction if none is open.
     #[inline]
-    pub(super) fn open_transaction(&mut self, session: SessionId, attempt: &Attempt) {
+    pub(crate) fn open_transaction(&mut self, session: SessionId, attempt: &Attempt) {
         if self.store.session(session).transaction.is_none() {
             self.begin(session, attempt);
         }
@@ -370,7 +371,7 @@ impl Postgres {
     }
 
     /// `PREPARE` analyses its statement, with parameters of these types.
-    pub(super) fn analyse(
+    pub(crate) fn analyse(
         &mut self,
         session: SessionId,
         text: &str,
@@ -408,7 +409,7 @@ impl Postgres {
     }
 
     /// Runs a statement that works on data or the schema.
-    pub(super) fn data(
+    pub(crate) fn data(
         &mut self,
         session: SessionId,
         parsed: &Parsed,
@@ -527,7 +528,7 @@ impl Postgres {
     /// The snapshot of a REPEATABLE READ transaction, taken at its first query; in READ COMMITTED a
     /// placeholder until the statement takes its own. `SERIALIZABLE READ ONLY DEFERRABLE` waits for a
     /// safe one.
-    pub(super) fn first_snapshot(
+    pub(crate) fn first_snapshot(
         &mut self,
         session: SessionId,
         modes: Modes,
@@ -588,7 +589,7 @@ impl Postgres {
     }
 
     /// Runs deferred checks that `which` selects, now.
-    pub(super) fn run_deferred(
+    pub(crate) fn run_deferred(
         &mut self,
         session: SessionId,
         attempt: &mut Attempt,
@@ -622,14 +623,14 @@ impl Postgres {
     }
 
     /// Commits the open transaction.
-    pub(super) fn commit(&mut self, session: SessionId, attempt: &mut Attempt) -> Result<(), Halt> {
+    pub(crate) fn commit(&mut self, session: SessionId, attempt: &mut Attempt) -> Result<(), Halt> {
         self.check_end(session, attempt, |_| Ok(()))?;
         self.store.commit_block(session);
         Ok(())
     }
 
     /// Prepares the open transaction for a commit by anybody.
-    pub(super) fn prepare(
+    pub(crate) fn prepare(
         &mut self,
         session: SessionId,
         identifier: &Arc<str>,
@@ -731,7 +732,7 @@ fn halt(stop: Stop, sleeps_until: Option<i64>, run: &Run) -> Halt {
     match stop {
         Stop::Wait => Halt::Wait(match (sleeps_until, run.position()) {
             (Some(until), _) => Waiting::Sleep(until),
-            (None, Some(super::Suspended::Pause(version))) => Waiting::Pause(*version),
+            (None, Some(crate::Suspended::Pause(version))) => Waiting::Pause(*version),
             (None, _) => Waiting::Lock,
         }),
         Stop::Error(error) => Halt::Error(error),
@@ -762,7 +763,7 @@ fn argument_type(value: &Value) -> Type {
 }
 
 /// 25006 for a statement that changes data, or takes row locks, in a read-only transaction.
-pub(super) fn refuse_writing(planned: &Planned) -> Result<(), DbError> {
+pub(crate) fn refuse_writing(planned: &Planned) -> Result<(), DbError> {
     let command = match &planned.plan.kind {
         PlanKind::Query(_) => match planned.info.locks_rows {
             Some(strength) => locking_query(strength),

@@ -5,16 +5,16 @@ use rowlock_model::{Row, Value};
 
 use super::object::{Key, Object, name};
 use super::write::UniqueState;
-use super::{Entry, LockMode, RelId, Run, Snapshot, Stop, Store, Suspended, Tag, Xid, conflicts};
+use crate::{Entry, LockMode, RelId, Run, Snapshot, Stop, Store, Suspended, Tag, Xid, conflicts};
 
 impl Store {
     /// Whether the open transaction of a session has changed the schema.
-    pub(super) fn has_catalog_edits(&self, session: SessionId) -> bool {
+    pub(crate) fn has_catalog_edits(&self, session: SessionId) -> bool {
         self.catalog_unrecorded().has_edits(session)
     }
 
     /// The rows of all versions of a table; not recorded as a read.
-    pub(super) fn rows_unrecorded(&self, rel: RelId) -> impl Iterator<Item = &Row> {
+    pub(crate) fn rows_unrecorded(&self, rel: RelId) -> impl Iterator<Item = &Row> {
         let items = match self.world.find(Key::Heap(rel)).map(|s| self.world.read(s)) {
             Some(Object::Heap(heap)) => &heap.items[..],
             _ => &[],
@@ -23,7 +23,7 @@ impl Store {
     }
 
     /// Keeps only the first `n` snapshots of a session's transaction.
-    pub(super) fn keep_snapshots(&mut self, session: SessionId, n: usize) {
+    pub(crate) fn keep_snapshots(&mut self, session: SessionId, n: usize) {
         while let Some(&csn) = self.xact(session).snapshots.get(n) {
             let last = *self.xact(session).snapshots.last().unwrap_or(&csn);
             self.drop_snapshot(session, Snapshot { csn: last, cid: 0 });
@@ -38,7 +38,7 @@ impl Store {
     ///
     /// # Panics
     /// If the journal has something else here.
-    pub(super) fn outlast_others(
+    pub(crate) fn outlast_others(
         &mut self,
         run: &mut Run,
         table: RelId,
@@ -86,7 +86,7 @@ impl Store {
 
     /// Whether a statement that waits has written rows and may write to this table. Its journal has no entries for an
     /// index that comes now.
-    pub(super) fn is_half_written(&self, table: RelId) -> bool {
+    pub(crate) fn is_half_written(&self, table: RelId) -> bool {
         (0..self.session_count()).map(SessionId).any(|session| {
             let mut entries = self
                 .session(session)
@@ -101,7 +101,7 @@ impl Store {
 
     /// The oldest transaction id in progress, and the next one to be handed out: what
     /// `pg_snapshot_xmin` and `pg_snapshot_xmax` give for a snapshot taken now.
-    pub(super) fn xid_bounds(&mut self) -> (Xid, Xid) {
+    pub(crate) fn xid_bounds(&mut self) -> (Xid, Xid) {
         self.world.footprint.read(name::XIDS);
         let next = Xid(self.world.counters().xid + 1);
         let oldest = self
@@ -117,7 +117,7 @@ impl Store {
 
 impl Run {
     /// Whether the statement waits for a table's lock, and has only been granted such so far.
-    pub(super) fn waits_for_table(&self) -> bool {
+    pub(crate) fn waits_for_table(&self) -> bool {
         let is_lock = matches!(self.position(), Some(Suspended::Lock(..)));
         let granted = |entry: &Entry| matches!(entry, Entry::Granted(_));
         is_lock && self.entries().iter().all(granted)

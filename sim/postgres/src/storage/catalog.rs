@@ -10,15 +10,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
+use rowlock_sql_postgres::plan::catalog::TEMPORARY;
 
-use super::{Object, RelId};
-use crate::plan::catalog::{self, EnumType, Relation, RelationId, Sequence, Table};
-use crate::plan::qualified::PUBLIC;
-use crate::plan::routine::{Routine, RoutineId};
-use crate::plan::types::{EnumId, Type};
-use crate::sql::control::Privilege;
+use crate::{Object, RelId};
 use rowlock_engine::stamp;
 use rowlock_engine::world::{Digest, World};
+use rowlock_sql_postgres::parse::control::Privilege;
+use rowlock_sql_postgres::plan::catalog::{self, EnumType, Relation, RelationId, Sequence, Table};
+use rowlock_sql_postgres::plan::qualified::PUBLIC;
+use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
+use rowlock_sql_postgres::plan::types::{EnumId, Type};
 
 /// One state of the schema.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -116,15 +117,12 @@ impl Edit {
 }
 
 /// Where the server begins to number the objects of users.
-pub(super) const FIRST_ID: u32 = 16_384;
+pub(crate) const FIRST_ID: u32 = 16_384;
 
 /// The schema of a session's temporary tables.
 pub(crate) fn temporary_schema(session: SessionId) -> String {
     format!("{TEMPORARY}_{}", session.0)
 }
-
-/// How a session calls the schema of its temporary tables.
-pub(crate) const TEMPORARY: &str = "pg_temp";
 
 impl Schema {
     fn apply(&mut self, edit: &Edit) {
@@ -188,7 +186,7 @@ impl Schema {
         indexes
             .find(|index| index.id == id)
             .map(|index| Arc::clone(&index.name))
-            .or_else(|| super::exec::view_name(id))
+            .or_else(|| crate::exec::view_name(id))
     }
 
     /// The id of a table, index or sequence.
@@ -240,7 +238,7 @@ impl Schema {
 
     /// The relation whose name a text holds, with its schema or without.
     pub(crate) fn named(&self, text: &str) -> Option<Relation> {
-        let (schema, name) = crate::plan::qualified::split(text);
+        let (schema, name) = rowlock_sql_postgres::plan::qualified::split(text);
         catalog::Catalog::relation(self, schema.as_deref(), &name)
     }
 
@@ -253,7 +251,7 @@ impl Schema {
         let indexes = indexes.flat_map(|t| t.indexes.iter().map(|index| (index.id, &t.schema)));
         let mut all = tables.chain(sequences).chain(indexes);
         let schema = all.find(|(known, _)| *known == id).map(|(_, s)| &**s);
-        Some(crate::plan::qualified::shown(self, schema, &name).into())
+        Some(rowlock_sql_postgres::plan::qualified::shown(self, schema, &name).into())
     }
 
     /// The schema as a session sees it that looks for names along `path`.
@@ -350,12 +348,12 @@ impl catalog::Catalog for Schema {
 
     fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation> {
         if matches!(schema, None | Some("pg_catalog"))
-            && let Some(view) = super::exec::view(name)
+            && let Some(view) = crate::exec::view(name)
         {
             return Some(Relation::Virtual(view));
         }
         if schema == Some("information_schema") {
-            let view = super::exec::view(&format!("information_schema.{name}"))?;
+            let view = crate::exec::view(&format!("information_schema.{name}"))?;
             return Some(Relation::Virtual(view));
         }
         self.stored(schema, name)
@@ -524,7 +522,7 @@ impl Catalog {
     }
 
     /// Whether some session has changed the schema and not committed it.
-    pub(super) fn names_sessions(&self) -> bool {
+    pub(crate) fn names_sessions(&self) -> bool {
         !self.overlays.is_empty()
     }
 

@@ -8,11 +8,11 @@ use rowlock_engine::clock;
 use rowlock_engine::database::{Answer, Matters, Progress, Request};
 use rowlock_model::{Reply, Value};
 
-use super::Store;
+use crate::Store;
 
 impl Store {
     /// Sets what the time counts for.
-    pub(super) fn set_clock(&mut self, matters: Matters) {
+    pub(crate) fn set_clock(&mut self, matters: Matters) {
         self.world.set_clock(matters);
         if self.watches_clock() && self.schema_has_instants() {
             self.world.show_clock();
@@ -32,7 +32,7 @@ impl Store {
     }
 
     /// Something begins that may depend on what time it is.
-    pub(super) fn note_clock(&mut self) {
+    pub(crate) fn note_clock(&mut self) {
         if self.watches_clock() {
             self.world.show_clock();
         }
@@ -40,7 +40,7 @@ impl Store {
 
     /// Before a request is carried out.
     #[inline]
-    pub(super) fn begin_looking(&mut self, request: &Request) {
+    pub(crate) fn begin_looking(&mut self, request: &Request) {
         if !self.watches_clock() {
             return;
         }
@@ -55,7 +55,7 @@ impl Store {
     /// After a request was carried out as far as `progress` says. Who `only_asks` whether there is a row
     /// does not look at it.
     #[inline(always)]
-    pub(super) fn end_looking(&mut self, progress: &Progress, only_asks: bool) {
+    pub(crate) fn end_looking(&mut self, progress: &Progress, only_asks: bool) {
         if !self.watches_clock() {
             return;
         }

@@ -10,10 +10,10 @@ use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
 use super::object::{Key, name};
-use super::ssi::{Filled, row_size};
 use super::version::{Birth, Death, Hold};
-use super::xact::Relations;
-use super::{Entry, Holder, Object, RelId, Run, Snapshot, Store, Version, VersionId, Xid};
+use crate::txn::ssi::{Filled, row_size};
+use crate::txn::xact::Relations;
+use crate::{Entry, Holder, Object, RelId, Run, Snapshot, Store, Version, VersionId, Xid};
 use rowlock_engine::trace::Trace;
 use rowlock_engine::world::{Digest, Slot, World};
 
@@ -31,7 +31,7 @@ pub struct Heap {
 }
 
 impl Heap {
-    pub(super) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
+    pub(crate) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         digest.word(u64::from(self.rel.0));
         digest.word(self.items.len() as u64);
         for index in &self.indexes {
@@ -108,13 +108,13 @@ impl Heap {
     }
 
     /// Whether a version is made, held or ended by somebody, or known by who does not see it.
-    pub(super) fn names_sessions(&self, world: &World<Object>) -> bool {
+    pub(crate) fn names_sessions(&self, world: &World<Object>) -> bool {
         let mut items = self.items.iter();
         items.any(|item| matches!(world.read(*item), Object::Version(v) if !v.is_at_rest()))
     }
 
     /// Whether a row has a time in it.
-    pub(super) fn has_times(&self, world: &World<Object>) -> bool {
+    pub(crate) fn has_times(&self, world: &World<Object>) -> bool {
         let mut versions = self
             .items
             .iter()
@@ -186,7 +186,7 @@ impl Store {
     }
 
     /// What the innermost level of a transaction did to whole relations, to be added to.
-    pub(super) fn relations_changed(&mut self, session: SessionId) -> &mut Relations {
+    pub(crate) fn relations_changed(&mut self, session: SessionId) -> &mut Relations {
         match self.xact_mut(session).levels.last_mut() {
             Some(level) => level.relations_mut(),
             None => panic!("{session:?} has no transaction"),
@@ -194,7 +194,7 @@ impl Store {
     }
 
     /// Removes a relation with all that belongs to it.
-    pub(super) fn remove_relation(&mut self, rel: RelId) {
+    pub(crate) fn remove_relation(&mut self, rel: RelId) {
         self.world.footprint.write(name::CATALOG);
         if let Some(slot) = self.world.find(Key::Heap(rel)) {
             let Object::Heap(heap) = self.world.read(slot) else {
@@ -216,7 +216,7 @@ impl Store {
     }
 
     #[inline(always)]
-    pub(super) fn heap_slot(&self, rel: RelId) -> Slot {
+    pub(crate) fn heap_slot(&self, rel: RelId) -> Slot {
         match self.world.find(Key::Heap(rel)) {
             Some(slot) => slot,
             None => Key::Heap(rel).is_missing(),
@@ -224,14 +224,14 @@ impl Store {
     }
 
     #[inline(always)]
-    pub(super) fn heap(&self, rel: RelId) -> &Heap {
+    pub(crate) fn heap(&self, rel: RelId) -> &Heap {
         match self.world.read(self.heap_slot(rel)) {
             Object::Heap(heap) => heap,
             other => other.is_not("a table"),
         }
     }
 
-    pub(super) fn heap_mut(&mut self, rel: RelId) -> &mut Heap {
+    pub(crate) fn heap_mut(&mut self, rel: RelId) -> &mut Heap {
         let slot = self.heap_slot(rel);
         match self.world.write(slot) {
             Object::Heap(heap) => heap,
@@ -267,7 +267,7 @@ impl Store {
     }
 
     /// The rank of a version in its heap.
-    pub(super) fn place_in_order(world: &World<Object>, version: VersionId) -> u64 {
+    pub(crate) fn place_in_order(world: &World<Object>, version: VersionId) -> u64 {
         if !world.is_present(version) {
             return u64::MAX;
         }
@@ -351,7 +351,7 @@ impl Store {
     }
 
     /// Appends a version, replacing `prev`.
-    pub(super) fn append(
+    pub(crate) fn append(
         &mut self,
         session: SessionId,
         cid: u32,
@@ -375,7 +375,7 @@ impl Store {
     }
 
     /// A TRUNCATE was rolled back: the table is filled as far as its rows go.
-    pub(super) fn refill(&mut self, rel: RelId) {
+    pub(crate) fn refill(&mut self, rel: RelId) {
         let items = self.heap(rel).items.iter();
         let mut rows: Vec<_> = items
             .map(|item| (self.version(*item).place, Row::clone(self.row(*item))))
@@ -443,7 +443,7 @@ impl Store {
 
     /// Removes a version that nobody can see any more, with its index entries. What pointed to it
     /// points to its successor.
-    pub(super) fn remove_version(&mut self, id: VersionId) {
+    pub(crate) fn remove_version(&mut self, id: VersionId) {
         let version = self.version(id);
         let rel = version.table;
         let (prev, next, death) = (version.prev, version.next, version.death);

@@ -10,7 +10,7 @@ use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
 use super::object::{Key as ObjectKey, name};
-use super::{Object, RelId, Store, VersionId, compare_keys};
+use crate::{Object, RelId, Store, VersionId, compare_keys};
 use rowlock_engine::clock;
 use rowlock_engine::world::Slot;
 
@@ -72,13 +72,13 @@ impl Index {
     }
 
     /// The entries whose key starts with `prefix`.
-    pub(super) fn equal(&self, prefix: &[Value]) -> &[IndexEntry] {
+    pub(crate) fn equal(&self, prefix: &[Value]) -> &[IndexEntry] {
         &self.entries[self.span(prefix)]
     }
 
     /// Whether an equal key would be refused.
     #[inline]
-    pub(super) fn forbids(&self, key: &[Value]) -> bool {
+    pub(crate) fn forbids(&self, key: &[Value]) -> bool {
         let distinct = !self.shape.nulls_not_distinct && key.iter().any(Value::is_null);
         self.shape.unique && !distinct
     }
@@ -87,7 +87,7 @@ impl Index {
 /// Somebody looks for a key that no two rows may have. It names an object in footprints, and such names stay
 /// as they are when time goes on.
 #[inline]
-pub(super) fn see_key(key: &[Value]) {
+pub(crate) fn see_key(key: &[Value]) {
     if key.iter().any(Value::is_instant) {
         clock::see();
     }
@@ -174,7 +174,7 @@ impl Store {
     }
 
     /// The key under which a version is in an index.
-    pub(super) fn key_of(&self, rel: RelId, version: VersionId) -> Option<Key> {
+    pub(crate) fn key_of(&self, rel: RelId, version: VersionId) -> Option<Key> {
         let mut entries = self.index(rel).entries.iter();
         let found = entries.find(|entry| entry.version == version)?;
         Some(Key::clone(&found.key))
@@ -194,7 +194,7 @@ impl Store {
     }
 
     /// The step reads an index from end to end: it depends on the table.
-    pub(super) fn read_index(&mut self, rel: RelId) {
+    pub(crate) fn read_index(&mut self, rel: RelId) {
         let table = self.index(rel).shape.table;
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::table(table));
@@ -226,7 +226,7 @@ impl Store {
         }
     }
 
-    pub(super) fn index_mut(&mut self, rel: RelId) -> &mut Index {
+    pub(crate) fn index_mut(&mut self, rel: RelId) -> &mut Index {
         let slot = self.index_slot(rel);
         match self.world.write(slot) {
             Object::Index(index) => index,
@@ -235,14 +235,14 @@ impl Store {
     }
 
     /// Takes the entry of a version out, if it has one (partial indexes have not every version).
-    pub(super) fn remove_entry(&mut self, rel: RelId, version: VersionId) {
+    pub(crate) fn remove_entry(&mut self, rel: RelId, version: VersionId) {
         let entries = &self.index(rel).entries;
         if let Some(at) = entries.iter().position(|entry| entry.version == version) {
             self.index_mut(rel).entries.remove(at);
         }
     }
 
-    pub(super) fn remove_index(&mut self, rel: RelId) {
+    pub(crate) fn remove_index(&mut self, rel: RelId) {
         let Some(slot) = self.world.find(ObjectKey::Index(rel)) else {
             return;
         };
@@ -254,7 +254,7 @@ impl Store {
     }
 
     /// The footprint names of the unique keys of a version.
-    pub(super) fn key_names(&self, version: VersionId) -> Vec<u64> {
+    pub(crate) fn key_names(&self, version: VersionId) -> Vec<u64> {
         let table = self.version(version).table;
         let indexes = self.heap(table).indexes.iter();
         let names = indexes.filter_map(|rel| {

@@ -16,11 +16,11 @@ use std::rc::Rc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
 
-use super::exec::FrameEnd;
-use super::lock::{LockMode, Tag};
-use super::row_lock::{LockOutcome, RowLockState};
 use super::write::{UniqueCheck, UniqueState, WriteOutcome, WriteState};
-use super::{Object, Snapshot, Store, VersionId};
+use crate::exec::FrameEnd;
+use crate::lock::row::{LockOutcome, RowLockState};
+use crate::lock::{LockMode, Tag};
+use crate::{Object, Snapshot, Store, VersionId};
 use rowlock_engine::world::{Digest, World};
 
 /// Why a statement cannot go on now.
@@ -115,7 +115,7 @@ impl Run {
 
     /// Becomes the journal of a statement that starts, and keeps its memory.
     #[inline]
-    pub(super) fn reset(&mut self, session: SessionId) {
+    pub(crate) fn reset(&mut self, session: SessionId) {
         let Run {
             session: whose,
             entries,
@@ -133,17 +133,17 @@ impl Run {
     }
 
     /// How many entries were passed or recorded in this run.
-    pub(super) fn passed(&self) -> usize {
+    pub(crate) fn passed(&self) -> usize {
         self.cursor
     }
 
     /// How many scans began in this run.
-    pub(super) fn scans_begun(&self) -> usize {
+    pub(crate) fn scans_begun(&self) -> usize {
         self.scan
     }
 
     /// Scans that will not be run again, because their frame has ended.
-    pub(super) fn skip_scans(&mut self, scans: usize) {
+    pub(crate) fn skip_scans(&mut self, scans: usize) {
         self.scan += scans;
         self.scans = self.scans.max(self.scan);
     }
@@ -152,7 +152,7 @@ impl Run {
     ///
     /// # Panics
     /// While the journal still has entries.
-    pub(super) fn fold(&mut self, from: usize, entry: Entry) {
+    pub(crate) fn fold(&mut self, from: usize, entry: Entry) {
         assert!(
             !self.is_replaying() && self.suspended.is_none(),
             "a frame ends while its journal is not at its end"
@@ -163,7 +163,7 @@ impl Run {
     }
 
     /// Whether a table's lock is waited for, and nothing but such was granted since entry `from`.
-    pub(super) fn waits_for_table_since(&self, from: usize) -> bool {
+    pub(crate) fn waits_for_table_since(&self, from: usize) -> bool {
         let granted = |entry: &Entry| matches!(entry, Entry::Granted(_));
         matches!(self.suspended, Some(Suspended::Lock(Tag::Relation(_), _)))
             && self.failed.is_none()
@@ -173,34 +173,34 @@ impl Run {
     }
 
     /// Forgets the entries that were not passed yet, and the wait.
-    pub(super) fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.entries.truncate(self.cursor);
         self.suspended = None;
     }
 
     /// A block that catches errors begins; gives its depth.
-    pub(super) fn enter_block(&mut self) -> usize {
+    pub(crate) fn enter_block(&mut self) -> usize {
         self.blocks += 1;
         self.blocks - 1
     }
 
     /// The block at this depth is left, other than by a wait.
-    pub(super) fn leave_block(&mut self, depth: usize) {
+    pub(crate) fn leave_block(&mut self, depth: usize) {
         self.blocks = depth;
     }
 
     /// Whether an error that ends the wait may be caught.
-    pub(super) fn may_catch(&self) -> bool {
+    pub(crate) fn may_catch(&self) -> bool {
         self.blocks > 0 && self.suspended.is_some()
     }
 
     /// The wait has ended with an error: the primitive that waited will raise it.
-    pub(super) fn fail_wait(&mut self, error: DbError) {
+    pub(crate) fn fail_wait(&mut self, error: DbError) {
         self.failed = Some(Box::new(error));
     }
 
     /// Whoever waited has failed.
-    pub(super) fn give_up(&mut self) {
+    pub(crate) fn give_up(&mut self) {
         self.suspended = None;
         self.failed = None;
     }
@@ -277,7 +277,7 @@ impl Run {
     }
 
     /// Whether the scan that begins now was not begun in an earlier run.
-    pub(super) fn scan_is_new(&mut self) -> bool {
+    pub(crate) fn scan_is_new(&mut self) -> bool {
         self.scan += 1;
         let is_new = self.scan > self.scans;
         self.scans = self.scans.max(self.scan);
@@ -285,20 +285,20 @@ impl Run {
     }
 
     /// Leaves the position of a primitive that has to wait.
-    pub(super) fn suspend(&mut self, position: Suspended) -> Stop {
+    pub(crate) fn suspend(&mut self, position: Suspended) -> Stop {
         debug_assert!(!self.is_replaying() && self.suspended.is_none());
         self.suspended = Some(position);
         Stop::Wait
     }
 
     /// The position of the primitive that waits, if one does.
-    pub(super) fn position(&self) -> Option<&Suspended> {
+    pub(crate) fn position(&self) -> Option<&Suspended> {
         self.suspended.as_ref()
     }
 
     /// The position that the primitive running now left, if it is the one that waited.
     #[inline(always)]
-    pub(super) fn take_suspended(&mut self) -> Result<Option<Suspended>, Stop> {
+    pub(crate) fn take_suspended(&mut self) -> Result<Option<Suspended>, Stop> {
         if self.is_replaying() || (self.suspended.is_none() && self.failed.is_none()) {
             return Ok(None);
         }

@@ -5,9 +5,9 @@ use std::hash::Hash;
 use rowlock_model::schedule::SessionId;
 
 use super::catalog::FIRST_ID;
-use super::lock::{LockQueue, Tag};
 use super::store::{Server, Store};
-use super::{Catalog, Heap, Index, RelId, SessionState, Ssi, Version, Xact};
+use crate::lock::{LockQueue, Tag};
+use crate::{Catalog, Heap, Index, RelId, SessionState, Ssi, Version, Xact};
 use rowlock_engine::world::{self, Digest, World};
 
 /// One object.
@@ -200,7 +200,7 @@ impl world::Object for Object {
 }
 
 /// Names for footprints.
-pub(super) mod name {
+pub(crate) mod name {
     use std::hash::{Hash, Hasher};
 
     use rowlock_engine::world::Digest;

@@ -1,15 +1,15 @@
 //! Which tables keep their rows in an order that some program has seen.
 //!
-//! A statement of which [`crate::plan::is_blind`] says that it does the same whatever that order may be
+//! A statement of which [`rowlock_sql_postgres::plan::is_blind`] says that it does the same whatever that order may be
 //! leaves it unseen. Everything else that reads a table from end to end, goes through an index that may
 //! hold equal keys, or appends rows, has seen it.
 
-use super::{RelId, Store, Tag};
+use crate::{RelId, Store, Tag};
 use rowlock_engine::database::Matters;
 
 impl Store {
     /// Sets what the order of rows counts for.
-    pub(super) fn set_row_order(&mut self, order: Matters) {
+    pub(crate) fn set_row_order(&mut self, order: Matters) {
         self.row_order = order;
         let hides = matches!(order, Matters::IfSeen | Matters::Never);
         self.world.hide_order(hides);
@@ -17,7 +17,7 @@ impl Store {
 
     /// The step depends on the order of the rows of a table, or adds to it.
     #[inline]
-    pub(super) fn note_order(&mut self, rel: RelId) {
+    pub(crate) fn note_order(&mut self, rel: RelId) {
         let watches = matches!(self.row_order, Matters::Watched | Matters::IfSeen);
         if !self.is_blind && watches {
             self.world.show_order_of(rel.0);
@@ -25,14 +25,14 @@ impl Store {
     }
 
     /// A message names what somebody waits for: rows by their places.
-    pub(super) fn note_order_of(&mut self, tag: Tag) {
+    pub(crate) fn note_order_of(&mut self, tag: Tag) {
         if let Tag::Tuple(rel, _) = tag {
             self.note_order(rel);
         }
     }
 
     /// SERIALIZABLE notes reads by page.
-    pub(super) fn note_every_order(&mut self) {
+    pub(crate) fn note_every_order(&mut self) {
         // Pages of hash indexes follow from the values.
         self.note_clock();
         if self.row_order != Matters::Always {
@@ -45,7 +45,7 @@ impl Store {
     }
 
     /// Runs something inside a statement that may see the order of rows, whatever the statement says.
-    pub(super) fn may_see_order(&mut self) -> bool {
+    pub(crate) fn may_see_order(&mut self) -> bool {
         std::mem::replace(&mut self.is_blind, false)
     }
 }

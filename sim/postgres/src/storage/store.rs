@@ -11,20 +11,20 @@ use rustc_hash::FxHashMap;
 
 use super::catalog::{Schema, temporary_schema};
 use super::object::{Key, Object, name};
-use super::prepared::{FIRST_SEAT, is_seat};
-use super::role::SUPERUSER;
-use super::session::Flight;
-use super::settings::Settings;
-use super::statement::Planned;
-use super::{Catalog, Level, Prepared, RelId, SessionState, Ssi, VersionId, Xact};
-use crate::plan::catalog::Catalog as _;
-use crate::plan::qualified::{self, PUBLIC};
-use crate::plan::types::Type;
-use crate::plan::variables::Variables;
+use crate::session::settings::Settings;
+use crate::session::state::Flight;
+use crate::session::statement::Planned;
+use crate::txn::two_phase::{FIRST_SEAT, is_seat};
+use crate::utility::role::SUPERUSER;
+use crate::{Catalog, Level, Prepared, RelId, SessionState, Ssi, VersionId, Xact};
 use rowlock_engine::database::{Footprint, Mark, Matters};
-use rowlock_engine::numbers;
+use rowlock_engine::server_ids;
 use rowlock_engine::stamp;
 use rowlock_engine::world::{Digest, Renaming, Slot, World};
+use rowlock_sql_postgres::plan::catalog::Catalog as _;
+use rowlock_sql_postgres::plan::qualified::{self, PUBLIC};
+use rowlock_sql_postgres::plan::types::Type;
+use rowlock_sql_postgres::plan::variables::Variables;
 
 /// What belongs to the server as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub struct Server {
 }
 
 impl Server {
-    pub(super) fn digest(&self, digest: &mut Digest) {
+    pub(crate) fn digest(&self, digest: &mut Digest) {
         // Recent commits count through the versions that carry them.
         digest.instant(self.now_micros);
         self.passed_micros.hash(digest);
@@ -61,7 +61,7 @@ type AlongPaths = FxHashMap<(u64, Arc<[Arc<str>]>), (Rc<Schema>, u64)>;
 /// The storage half of a server. All state is in its world; all of it can be undone.
 #[derive(Clone, Debug)]
 pub struct Store {
-    pub(super) world: World<Object>,
+    pub(crate) world: World<Object>,
     /// Where the state and the transaction of each session are, for those that were ever opened; an
     /// undone opening leaves a stale entry, which the next one replaces.
     slots: Vec<(Slot, Slot)>,
@@ -70,26 +70,26 @@ pub struct Store {
     /// Plans of the statements of functions; follows from what they were made of.
     bodies: FxHashMap<BodyKey, Rc<Planned>>,
     /// Whether anybody looks at the server's views.
-    pub(super) has_viewers: bool,
+    pub(crate) has_viewers: bool,
     /// Whether any session had a timeout when a statement of it ended.
-    pub(super) has_timers: bool,
+    pub(crate) has_timers: bool,
     /// Whether statements pause before row locks.
-    pub(super) pauses: bool,
+    pub(crate) pauses: bool,
     /// What the order of rows counts for.
-    pub(super) row_order: Matters,
-    /// What runs now does the same whatever the order of rows ([`crate::plan::is_blind`]).
-    pub(super) is_blind: bool,
-    pub(super) draws: numbers::Draws,
+    pub(crate) row_order: Matters,
+    /// What runs now does the same whatever the order of rows ([`rowlock_sql_postgres::plan::is_blind`]).
+    pub(crate) is_blind: bool,
+    pub(crate) draws: server_ids::Draws,
 }
 
 /// What the plan of a statement of a function follows from.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct BodyKey {
-    pub(super) text: Arc<str>,
-    pub(super) types: Vec<Type>,
-    pub(super) variables: Variables,
+pub(crate) struct BodyKey {
+    pub(crate) text: Arc<str>,
+    pub(crate) types: Vec<Type>,
+    pub(crate) variables: Variables,
     /// Names the schema.
-    pub(super) stamp: u64,
+    pub(crate) stamp: u64,
 }
 
 /// More plans than this are not kept.
@@ -127,7 +127,7 @@ impl Store {
     pub fn new(now_micros: i64) -> Store {
         let mut world: World<Object> = World::new();
         // The counter holds the last number that was given.
-        world.counters_mut().xid = (numbers::POSTGRES_TRANSACTION.start - 1) as u32;
+        world.counters_mut().xid = (server_ids::POSTGRES_TRANSACTION.start - 1) as u32;
         // 0 stands for no instant (`ssi`).
         world.counters_mut().instant = 1;
         let server = Server {
@@ -143,7 +143,7 @@ impl Store {
         let slot = world.create(None, Object::Catalog(Catalog::default()));
         assert_eq!(slot, CATALOG);
         let slot = world.create(None, Object::Ssi(Ssi::default()));
-        assert_eq!(slot, super::ssi::SLOT);
+        assert_eq!(slot, crate::txn::ssi::SLOT);
         Store {
             world,
             slots: Vec::new(),
@@ -154,17 +154,17 @@ impl Store {
             pauses: false,
             row_order: Matters::Always,
             is_blind: false,
-            draws: numbers::Draws::default(),
+            draws: server_ids::Draws::default(),
         }
     }
 
     /// The plan of a statement of a function, if it was made before.
-    pub(super) fn body_plan(&self, key: &BodyKey) -> Option<Rc<Planned>> {
+    pub(crate) fn body_plan(&self, key: &BodyKey) -> Option<Rc<Planned>> {
         self.bodies.get(key).map(Rc::clone)
     }
 
     /// Keeps the plan of a statement of a function.
-    pub(super) fn keep_body_plan(&mut self, key: BodyKey, planned: Rc<Planned>) {
+    pub(crate) fn keep_body_plan(&mut self, key: BodyKey, planned: Rc<Planned>) {
         if self.bodies.len() >= MOST_BODIES {
             self.bodies.clear();
         }
@@ -197,7 +197,7 @@ impl Store {
 
     /// A transaction id or a version's position was handed out, or a transaction id has ended.
     #[inline]
-    pub(super) fn number_handed_out(&mut self) {
+    pub(crate) fn number_handed_out(&mut self) {
         if self.world.is_exact() {
             self.world.touch(SERVER);
             self.world.footprint.write(name::XIDS);
@@ -275,7 +275,7 @@ impl Store {
     }
 
     /// A session draws a random value; how many it has drawn then.
-    pub(super) fn draw(&mut self, session: SessionId) -> u64 {
+    pub(crate) fn draw(&mut self, session: SessionId) -> u64 {
         self.draws.note();
         let before = self.session(session).drawn.uuids;
         self.world.trace.push(session, Trace::Draws(before));
@@ -285,7 +285,7 @@ impl Store {
     }
 
     /// Gives a session a request in flight, or takes it away; gives the one that it had.
-    pub(super) fn set_flight(
+    pub(crate) fn set_flight(
         &mut self,
         session: SessionId,
         flight: Option<Rc<Flight>>,
@@ -308,7 +308,7 @@ impl Store {
     }
 
     #[inline(always)]
-    pub(super) fn xact_slot(&self, session: SessionId) -> Slot {
+    pub(crate) fn xact_slot(&self, session: SessionId) -> Slot {
         match self.slots.get(usize::from(session.0)) {
             Some((_, xact)) => *xact,
             None => self.seat_slot(session),
@@ -321,7 +321,7 @@ impl Store {
     }
 
     /// The digest of a session and its transaction.
-    pub(super) fn session_digest(&mut self, session: SessionId, renaming: &Renaming) -> u128 {
+    pub(crate) fn session_digest(&mut self, session: SessionId, renaming: &Renaming) -> u128 {
         self.fingerprint();
         let (state, xact) = (self.session_slot(session), self.xact_slot(session));
         let state = self.world.digest_renamed(state, renaming);
@@ -425,13 +425,13 @@ impl Store {
 
     /// How much time may still pass by itself. No more than that does until somebody moves the clock: so
     /// programs that store the time for ever come back to states in which they were.
-    pub(super) fn spare_micros(&self) -> i64 {
+    pub(crate) fn spare_micros(&self) -> i64 {
         const SPARE: i64 = 12;
         SPARE - self.server().passed_micros
     }
 
     /// Some time passes by itself, as far as there is some to spare.
-    pub(super) fn pass(&mut self, micros: i64) {
+    pub(crate) fn pass(&mut self, micros: i64) {
         let micros = micros.min(self.spare_micros());
         if micros > 0 {
             self.world.footprint.write(name::CLOCK);
@@ -514,7 +514,7 @@ impl Store {
     }
 
     /// Sets a sequence for everybody.
-    pub(super) fn put_sequence(&mut self, rel: RelId, last: i64, called: bool) {
+    pub(crate) fn put_sequence(&mut self, rel: RelId, last: i64, called: bool) {
         if self.world.footprint.is_on() {
             self.world.footprint.write(name::sequence(rel));
         }
@@ -525,19 +525,19 @@ impl Store {
     }
 
     #[inline(always)]
-    pub(super) fn server(&self) -> &Server {
+    pub(crate) fn server(&self) -> &Server {
         Store::server_in(&self.world)
     }
 
     #[inline(always)]
-    pub(super) fn server_in(world: &World<Object>) -> &Server {
+    pub(crate) fn server_in(world: &World<Object>) -> &Server {
         match world.read(SERVER) {
             Object::Server(server) => server,
             other => other.is_not("the server"),
         }
     }
 
-    pub(super) fn server_mut(&mut self) -> &mut Server {
+    pub(crate) fn server_mut(&mut self) -> &mut Server {
         match self.world.write(SERVER) {
             Object::Server(server) => server,
             other => other.is_not("the server"),
@@ -545,11 +545,11 @@ impl Store {
     }
 
     /// All sessions that were ever opened, then those who stand for prepared transactions.
-    pub(super) fn sessions_in(world: &World<Object>) -> impl Iterator<Item = SessionId> + use<> {
+    pub(crate) fn sessions_in(world: &World<Object>) -> impl Iterator<Item = SessionId> + use<> {
         Store::server_in(world).everybody()
     }
 
-    pub(super) fn xact_in(world: &World<Object>, session: SessionId) -> &Xact {
+    pub(crate) fn xact_in(world: &World<Object>, session: SessionId) -> &Xact {
         let slot = world.find(Key::Xact(session));
         match slot.map(|slot| world.read(slot)) {
             Some(Object::Xact(xact)) => xact,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 
 use super::catalog::{Edit, temporary_schema};
-use super::{Store, Tag};
-use crate::plan::catalog::{OnCommit, Table};
+use crate::{Store, Tag};
+use rowlock_sql_postgres::plan::catalog::{OnCommit, Table};
 
 impl Store {
     /// The temporary tables of a session.
@@ -25,7 +25,7 @@ impl Store {
     }
 
     /// Whether the open transaction has made or locked a temporary table.
-    pub(super) fn has_used_temporary(&self, session: SessionId) -> bool {
+    pub(crate) fn has_used_temporary(&self, session: SessionId) -> bool {
         let tables = self.temporary_tables(session);
         self.xact(session).levels.iter().any(|level| {
             tables.iter().any(|table| {
@@ -41,7 +41,7 @@ impl Store {
     }
 
     /// What the open transaction does to temporary tables when it commits (`ON COMMIT`).
-    pub(super) fn commit_temporary(&mut self, session: SessionId) {
+    pub(crate) fn commit_temporary(&mut self, session: SessionId) {
         for table in self.temporary_tables(session) {
             match table.on_commit {
                 OnCommit::Keep => {}
@@ -70,7 +70,7 @@ impl Store {
     }
 
     /// Drops the temporary tables of a session that has no transaction: it ends, or `DISCARD`s them.
-    pub(super) fn discard_temporary(&mut self, session: SessionId) {
+    pub(crate) fn discard_temporary(&mut self, session: SessionId) {
         let tables = self.temporary_tables(session);
         if tables.is_empty() {
             return;

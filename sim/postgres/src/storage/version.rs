@@ -8,8 +8,8 @@ use rowlock_model::{Row, Value};
 use smallvec::SmallVec;
 
 use super::object::Key;
-use super::ssi::row_size;
-use super::{Object, Owner, RelId, RowLock, Store, Xid, Xmax};
+use crate::txn::ssi::row_size;
+use crate::{Object, Owner, RelId, RowLock, Store, Xid, Xmax};
 use rowlock_engine::world::{Digest, Renaming, Slot, World};
 
 /// A row version. Valid while the version exists; see [`Store::row`].
@@ -95,7 +95,7 @@ pub struct Version {
     /// The table.
     pub table: RelId,
     /// Where its heap is.
-    pub(super) heap: Slot,
+    pub(crate) heap: Slot,
     /// Its place: versions of a table lie in ascending order. Not canonical; ranks are.
     pub position: u64,
     /// The place of the first version of its chain of updates that changed no indexed column (a HOT
@@ -105,7 +105,7 @@ pub struct Version {
     pub row: Row,
     /// The digest of `row` and what its times add to it, once somebody has asked for it: many versions are gone
     /// before.
-    pub(super) row_digest: OnceCell<(u128, Times)>,
+    pub(crate) row_digest: OnceCell<(u128, Times)>,
     /// Who made it.
     pub birth: Birth,
     /// The transaction id that made it.
@@ -133,12 +133,12 @@ pub struct Version {
 
 impl Version {
     /// The digest of its row.
-    pub(super) fn row_digest(&self) -> u128 {
+    pub(crate) fn row_digest(&self) -> u128 {
         self.digested().0
     }
 
     /// Whether there is a time in its row.
-    pub(super) fn has_times(&self) -> bool {
+    pub(crate) fn has_times(&self) -> bool {
         self.digested().1.factors != 0
     }
 
@@ -165,7 +165,7 @@ impl Version {
 
     /// Adds a holder. Each transaction level is there once: a lock gives way to a stronger one, and
     /// to an update or delete.
-    pub(super) fn add_holder(&mut self, mut holder: Holder) {
+    pub(crate) fn add_holder(&mut self, mut holder: Holder) {
         let same = |h: &&mut Holder| h.owner == holder.owner;
         let Some(mine) = self.holders.iter_mut().find(same) else {
             self.holders.push(holder);
@@ -183,7 +183,7 @@ impl Version {
     }
 
     /// Gives what one level of a transaction holds to its parent.
-    pub(super) fn hand_up(&mut self, from: Owner, to: Owner) {
+    pub(crate) fn hand_up(&mut self, from: Owner, to: Owner) {
         if let Birth::Running { owner, .. } = &mut self.birth
             && *owner == from
         {
@@ -202,7 +202,7 @@ impl Version {
     }
 
     /// Whether nothing about it is in motion: committed, seen by all, held by nobody.
-    pub(super) fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         self.birth == Birth::Settled && self.holders.is_empty() && self.death.is_none()
     }
 
@@ -217,7 +217,7 @@ impl Version {
 
     /// The digest of its row for names of objects, which stay as they are when time goes on: where it does
     /// not matter what time it is, times are left out.
-    pub(super) fn row_name(&self, world: &World<Object>) -> u128 {
+    pub(crate) fn row_name(&self, world: &World<Object>) -> u128 {
         let (whole, times) = self.digested();
         match world.hides_clock() {
             true => whole.wrapping_sub(times.sum),
@@ -226,7 +226,7 @@ impl Version {
     }
 
     /// Adds its canonical content to the digest of its heap.
-    pub(super) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
+    pub(crate) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         digest.wide(self.relative_digest());
         if world.is_exact() {
             (self.xmin, self.position, self.place).hash(digest);
@@ -298,7 +298,7 @@ fn command_age(world: &World<Object>, owner: Owner, cid: u32) -> u64 {
 /// What the times of a row add to its digest: the sum of each one times a factor of its place. If all of
 /// them are shifted, it changes by the sum of the factors times the shift.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Times {
+pub(crate) struct Times {
     sum: u128,
     factors: u128,
 }
@@ -356,7 +356,7 @@ impl Store {
         &self.version(version).row
     }
 
-    pub(super) fn version_mut(&mut self, id: VersionId) -> &mut Version {
+    pub(crate) fn version_mut(&mut self, id: VersionId) -> &mut Version {
         self.touch_version(id);
         match self.world.write(id) {
             Object::Version(version) => version,
@@ -366,18 +366,18 @@ impl Store {
 
     /// Says that the digest of a version, and with it its heap's, has changed.
     #[inline]
-    pub(super) fn touch_version(&mut self, id: VersionId) {
+    pub(crate) fn touch_version(&mut self, id: VersionId) {
         let heap = self.version(id).heap;
         self.world.touch(heap);
     }
 
-    pub(super) fn touch_heap(&mut self, rel: RelId) {
+    pub(crate) fn touch_heap(&mut self, rel: RelId) {
         if let Some(slot) = self.world.find(Key::Heap(rel)) {
             self.world.touch(slot);
         }
     }
 
-    pub(super) fn set_row(&mut self, id: VersionId, row: Row) {
+    pub(crate) fn set_row(&mut self, id: VersionId, row: Row) {
         let version = self.version_mut(id);
         version.size = row_size(&row);
         version.row = row;

@@ -7,13 +7,13 @@ use rowlock_model::{Row, Value};
 use smallvec::SmallVec;
 
 use super::catalog::{CatalogRow, NewName};
-use super::errors;
 use super::index::{Key, see_key};
-use super::lock::{LockScope, Request, Tag, WaitPolicy, deadlock_error};
 use super::object::name;
-use super::row_lock::Standing;
 use super::version::{Birth, Hold};
-use super::{Entry, Object, RelId, RowLock, Run, Snapshot, Stop, Store, Suspended, VersionId, Xid};
+use crate::errors;
+use crate::lock::row::Standing;
+use crate::lock::{LockScope, Request, Tag, WaitPolicy, deadlock_error};
+use crate::{Entry, Object, RelId, RowLock, Run, Snapshot, Stop, Store, Suspended, VersionId, Xid};
 use rowlock_engine::world::{Digest, World};
 
 /// What came of an update or delete.
@@ -33,7 +33,7 @@ pub enum WriteOutcome {
 }
 
 impl WriteOutcome {
-    pub(super) fn digest(&self, rank: impl Fn(VersionId) -> u64, digest: &mut Digest) {
+    pub(crate) fn digest(&self, rank: impl Fn(VersionId) -> u64, digest: &mut Digest) {
         std::mem::discriminant(self).hash(digest);
         match self {
             WriteOutcome::Done(version) => digest.word(version.map_or(u64::MAX, rank)),
@@ -53,7 +53,7 @@ pub enum UniqueCheck {
 }
 
 impl UniqueCheck {
-    pub(super) fn digest(&self, rank: impl Fn(VersionId) -> u64, digest: &mut Digest) {
+    pub(crate) fn digest(&self, rank: impl Fn(VersionId) -> u64, digest: &mut Digest) {
         match self {
             UniqueCheck::Unique => digest.word(0),
             UniqueCheck::Conflict(version) => {
@@ -74,7 +74,7 @@ pub struct WriteState {
 }
 
 impl WriteState {
-    pub(super) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
+    pub(crate) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         self.queued.hash(digest);
         for xid in &self.holders {
             Store::xid_owner_in(world, *xid).hash(digest);
@@ -87,7 +87,7 @@ impl WriteState {
 pub struct UniqueState;
 
 impl UniqueState {
-    pub(super) fn digest(&self, _world: &World<Object>, digest: &mut Digest) {
+    pub(crate) fn digest(&self, _world: &World<Object>, digest: &mut Digest) {
         digest.word(0);
     }
 }
@@ -285,9 +285,9 @@ impl Store {
         };
         let version = self.version(id);
         let rel = version.table;
-        let is_lock = |holder: &&super::Holder| matches!(holder.hold, Hold::Lock(_));
+        let is_lock = |holder: &&crate::Holder| matches!(holder.hold, Hold::Lock(_));
         let locks = version.holders.iter().filter(is_lock).copied();
-        let carried: SmallVec<[super::Holder; 1]> = locks.collect();
+        let carried: SmallVec<[crate::Holder; 1]> = locks.collect();
         let new = self.append(session, cid, rel, row, Some(id));
         self.hold(session, id, Hold::Update(strength, cid)).next = Some(new);
         if !carried.is_empty() {
@@ -490,7 +490,7 @@ impl Store {
 
     /// Ends the wait of a check that begins again when the transaction in its way is over. `place` is for the
     /// panic if something else has waited.
-    pub(super) fn resume_check(&mut self, run: &mut Run, place: &str) -> Result<(), Stop> {
+    pub(crate) fn resume_check(&mut self, run: &mut Run, place: &str) -> Result<(), Stop> {
         match run.take_suspended()? {
             None => {}
             Some(Suspended::Unique(_)) => {
@@ -600,7 +600,7 @@ impl Store {
     ///
     /// # Panics
     /// If the journal has something else here.
-    pub(super) fn await_rivals(
+    pub(crate) fn await_rivals(
         &mut self,
         run: &mut Run,
         added: VersionId,
@@ -661,7 +661,7 @@ impl Store {
     ///
     /// # Panics
     /// If the journal has something else here.
-    pub(super) fn await_name(&mut self, run: &mut Run, name: &NewName<'_>) -> Result<bool, Stop> {
+    pub(crate) fn await_name(&mut self, run: &mut Run, name: &NewName<'_>) -> Result<bool, Stop> {
         if let Some(entry) = run.replay() {
             let Entry::Value(Value::Bool(taken)) = entry else {
                 panic!("the journal has {entry:?} where a name is claimed")
@@ -691,7 +691,7 @@ impl Store {
     ///
     /// # Panics
     /// If the journal has something else here.
-    pub(super) fn await_change(&mut self, run: &mut Run, row: CatalogRow) -> Result<(), Stop> {
+    pub(crate) fn await_change(&mut self, run: &mut Run, row: CatalogRow) -> Result<(), Stop> {
         let count = |store: &mut Store| Value::Int(i64::from(store.catalog().changes_of(row)));
         let before = run.once_value(|| Ok(count(self)))?;
         if let Some(entry) = run.replay() {

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use rowlock_model::schedule::SessionId;
 
 use super::version::Hold;
-use super::{Birth, RowLock, Snapshot, Store, VersionId, Xid};
+use crate::{Birth, RowLock, Snapshot, Store, VersionId, Xid};
 
 /// What a transaction has done to a version, in the order in which members of a multixact with one
 /// transaction id are sorted.
@@ -112,7 +112,7 @@ pub struct LockedRow {
 
 impl Store {
     /// Notes in a version's `xmax` that a transaction locks, updates or deletes it.
-    pub(super) fn note_xmax(&mut self, id: VersionId, xid: Xid, hold: Hold) {
+    pub(crate) fn note_xmax(&mut self, id: VersionId, xid: Xid, hold: Hold) {
         if !self.world.is_exact() {
             return;
         }
@@ -148,7 +148,7 @@ impl Store {
     }
 
     /// The `xmax` with which the version that replaces `old` begins: locks go on with the row.
-    pub(super) fn carried_xmax(&self, old: VersionId) -> Option<Rc<Xmax>> {
+    pub(crate) fn carried_xmax(&self, old: VersionId) -> Option<Rc<Xmax>> {
         let xmax = self.version(old).xmax.as_ref()?;
         let runs = |(xid, _): &(Xid, Mark)| self.xid_owner(*xid).is_some();
         if !xmax.members().iter().any(runs) {
@@ -162,11 +162,11 @@ impl Store {
 
     /// The rows of a table that a snapshot of `session` sees and somebody has locked, as
     /// `pgrowlocks` lists them.
-    pub(super) fn locked_rows(
+    pub(crate) fn locked_rows(
         &mut self,
         session: SessionId,
         snapshot: &Snapshot,
-        table: super::RelId,
+        table: crate::RelId,
     ) -> Vec<LockedRow> {
         let items = self.scan(table);
         let mut rows = Vec::new();

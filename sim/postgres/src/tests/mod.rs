@@ -10,7 +10,7 @@ use std::rc::Rc;
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
-use super::*;
+use crate::*;
 
 pub(super) const TABLE: RelId = RelId(100);
 pub(super) const PKEY: RelId = RelId(101);

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
-use super::object::name;
-use super::session::{Block, Flight, Waiting};
-use super::{Store, errors};
+use crate::session::state::{Block, Flight, Waiting};
+use crate::storage::object::name;
+use crate::{Store, errors};
 use rowlock_engine::database::{Answer, Request};
-use rowlock_engine::numbers;
+use rowlock_engine::server_ids;
 
 /// The process number of a session, as `pg_backend_pid()` gives it.
 pub fn pid(session: SessionId) -> i64 {
-    numbers::POSTGRES_PROCESS.start + i64::from(session.0)
+    server_ids::POSTGRES_PROCESS.start + i64::from(session.0)
 }
 
 impl Store {
     /// Commits the open transaction of a session.
-    pub(super) fn commit_block(&mut self, session: SessionId) {
+    pub(crate) fn commit_block(&mut self, session: SessionId) {
         self.leave_instant(session);
         self.commit_temporary(session);
         self.commit_catalog(session);
@@ -36,7 +36,7 @@ impl Store {
 
     /// What a transaction has done to the schema counts for everybody.
     #[inline]
-    pub(super) fn commit_catalog(&mut self, session: SessionId) {
+    pub(crate) fn commit_catalog(&mut self, session: SessionId) {
         if self.has_catalog_edits(session) {
             self.catalog_mut().commit(session);
             // Queries may answer otherwise now, also if no row was written.
@@ -45,7 +45,7 @@ impl Store {
     }
 
     /// Hands the open transaction of a session over under an identifier, and leaves the block.
-    pub(super) fn prepare_block(&mut self, session: SessionId, identifier: &Arc<str>) {
+    pub(crate) fn prepare_block(&mut self, session: SessionId, identifier: &Arc<str>) {
         self.leave_instant(session);
         self.prepare(session, identifier);
         let state = self.session_mut(session);
@@ -65,7 +65,7 @@ impl Store {
     }
 
     /// Rolls the transaction back, also a failed one, and leaves the block.
-    pub(super) fn abort_block(&mut self, session: SessionId) {
+    pub(crate) fn abort_block(&mut self, session: SessionId) {
         self.leave_instant(session);
         if self.xact(session).is_open() {
             self.rollback_catalog(session, 0);
@@ -79,7 +79,7 @@ impl Store {
 
     /// An error ends the statement: the transaction, or its innermost savepoint, is undone at once; a
     /// block stays open as failed.
-    pub(super) fn fail_block(&mut self, session: SessionId) {
+    pub(crate) fn fail_block(&mut self, session: SessionId) {
         match self.session(session).block {
             Block::Idle | Block::Implicit => self.abort_block(session),
             Block::Open => {
@@ -103,7 +103,7 @@ impl Store {
     }
 
     /// Undoes the innermost level.
-    pub(super) fn rollback_savepoint(&mut self, session: SessionId) {
+    pub(crate) fn rollback_savepoint(&mut self, session: SessionId) {
         let level = (self.xact(session).levels.len() - 1) as u8;
         self.rollback_catalog(session, level);
         self.rollback_level(session);
@@ -116,7 +116,7 @@ impl Store {
     }
 
     /// Gives the catalogue changes of a released savepoint to its parent, and what it said.
-    pub(super) fn release_catalog(&mut self, session: SessionId, level: u8) {
+    pub(crate) fn release_catalog(&mut self, session: SessionId, level: u8) {
         self.release_notifying(session, level);
         if !self.session(session).cursors.is_empty() {
             self.session_mut(session).keep_cursors(|cursor| {
@@ -138,7 +138,7 @@ impl Store {
     }
 
     /// A request that waits is given up with an error.
-    pub(super) fn abandon(&mut self, session: SessionId) {
+    pub(crate) fn abandon(&mut self, session: SessionId) {
         self.leave_instant(session);
         self.cancel_wait(session);
         self.set_flight(session, None);
@@ -147,7 +147,7 @@ impl Store {
     }
 
     /// A statement ended, one way or another: what it kept alive for itself is let go.
-    pub(super) fn end_statement(&mut self, session: SessionId) {
+    pub(crate) fn end_statement(&mut self, session: SessionId) {
         let xact = self.xact(session);
         if xact.snapshots.is_empty() && xact.xmin.is_none() {
             return;
@@ -165,7 +165,7 @@ impl Store {
     }
 
     /// Ends a session from the server's side.
-    pub(super) fn end(&mut self, session: SessionId, error: DbError) {
+    pub(crate) fn end(&mut self, session: SessionId, error: DbError) {
         if self.session(session).gone.is_some() {
             return;
         }
@@ -187,7 +187,7 @@ impl Store {
     ///
     /// One that waits gets its answer when it is resumed; an idle one is gone at once, or not
     /// interested in being cancelled.
-    pub(super) fn interrupt(&mut self, session: SessionId, error: DbError) -> bool {
+    pub(crate) fn interrupt(&mut self, session: SessionId, error: DbError) -> bool {
         self.world.footprint.write(name::SIGNALS);
         if self.session(session).gone.is_some() {
             return false;

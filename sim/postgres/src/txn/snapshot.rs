@@ -2,7 +2,7 @@
 
 use std::hash::Hash;
 
-use super::{Object, Store};
+use crate::{Object, Store};
 use rowlock_engine::world::{Digest, World};
 use rowlock_model::schedule::SessionId;
 
@@ -65,14 +65,14 @@ impl Store {
     /// A statement is analysed under a snapshot of its own already: while it waits for the lock of
     /// its table, views show an `xmin`.
     #[inline]
-    pub(super) fn note_xmin(&mut self, session: SessionId) {
+    pub(crate) fn note_xmin(&mut self, session: SessionId) {
         if self.has_viewers() && self.xact(session).snapshots.is_empty() {
             self.xact_mut(session).xmin = Some(self.xid_bounds().0);
         }
     }
 
     /// Once no snapshot is kept, no transaction is kept in mind either.
-    pub(super) fn forget_xmin(&mut self, session: SessionId) {
+    pub(crate) fn forget_xmin(&mut self, session: SessionId) {
         let xact = self.xact(session);
         if xact.xmin.is_some() && xact.snapshots.is_empty() {
             self.xact_mut(session).xmin = None;
@@ -81,7 +81,7 @@ impl Store {
 
     /// Lets go of all snapshots of a session; whether there were any. The caller settles commits.
     #[inline]
-    pub(super) fn forget_snapshots(&mut self, session: SessionId) -> bool {
+    pub(crate) fn forget_snapshots(&mut self, session: SessionId) -> bool {
         let xact = self.xact_mut(session);
         xact.xmin = None;
         let forgotten = xact.snapshots.len();
@@ -95,13 +95,15 @@ impl Store {
     /// To be called when a snapshot outlives the step that took it (REPEATABLE READ, or a statement
     /// that waits): from then on it depends on the order of commits.
     pub fn snapshot_persists(&mut self) {
-        self.world.footprint.read(super::object::name::COMMITS);
+        self.world
+            .footprint
+            .read(crate::storage::object::name::COMMITS);
     }
 
     /// The oldest commit number up to which every kept snapshot sees everything, and whether any
     /// snapshot is kept at all.
     #[inline]
-    pub(super) fn horizon(&self) -> Option<u64> {
+    pub(crate) fn horizon(&self) -> Option<u64> {
         if self.world.counters().kept == 0 {
             return None;
         }

@@ -15,19 +15,19 @@ use rowlock_engine::trace::Trace;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
-use super::lock::Tag;
-use super::object::{Key, Object, name};
-use super::store::Server;
-use super::version::Birth;
-use super::{Store, VersionId, Xact, Xid, errors};
+use crate::lock::Tag;
+use crate::storage::object::{Key, Object, name};
+use crate::storage::store::Server;
+use crate::storage::version::Birth;
+use crate::{Store, VersionId, Xact, Xid, errors};
 use rowlock_engine::world::{Digest, Slot};
 
 /// The number of the first seat; those below are sessions.
-pub(super) const FIRST_SEAT: u8 = 192;
+pub(crate) const FIRST_SEAT: u8 = 192;
 
 /// How many transactions can be prepared at a time (`max_prepared_transactions`): as many as on the
 /// throwaway servers on which schedules are replayed.
-pub(super) const MOST_PREPARED: u8 = 10;
+pub(crate) const MOST_PREPARED: u8 = 10;
 
 /// The longest identifier, in bytes.
 const LONGEST_IDENTIFIER: usize = 199;
@@ -48,13 +48,13 @@ pub struct Prepared {
 }
 
 /// Whether a number is that of a prepared transaction, not of a session.
-pub(super) fn is_seat(session: SessionId) -> bool {
+pub(crate) fn is_seat(session: SessionId) -> bool {
     session.0 >= FIRST_SEAT
 }
 
 impl Server {
     /// The prepared transactions enter the fingerprint in the order in which the view lists them.
-    pub(super) fn digest_prepared(&self, digest: &mut Digest) {
+    pub(crate) fn digest_prepared(&self, digest: &mut Digest) {
         digest.word(self.prepared.len() as u64);
         for prepared in &self.prepared {
             (prepared.seat, prepared.session).hash(digest);
@@ -64,7 +64,7 @@ impl Server {
     }
 
     /// All sessions that were ever opened, ascending, then those who stand for prepared transactions.
-    pub(super) fn everybody(&self) -> impl Iterator<Item = SessionId> + use<> {
+    pub(crate) fn everybody(&self) -> impl Iterator<Item = SessionId> + use<> {
         let taken = self.prepared.iter();
         let mut seats: u16 = taken.fold(0, |set, p| set | 1 << (p.seat.0 - FIRST_SEAT));
         let mut seat = FIRST_SEAT;
@@ -86,13 +86,13 @@ impl Server {
 
 impl Store {
     /// The prepared transactions, as `pg_prepared_xacts` lists them.
-    pub(super) fn prepared(&mut self) -> &[Prepared] {
+    pub(crate) fn prepared(&mut self) -> &[Prepared] {
         self.world.footprint.read(name::PREPARED);
         &self.server().prepared
     }
 
     /// The session that began the transaction of somebody; the own number for a session.
-    pub(super) fn beginner(&self, somebody: SessionId) -> SessionId {
+    pub(crate) fn beginner(&self, somebody: SessionId) -> SessionId {
         let mut prepared = self.server().prepared.iter();
         prepared
             .find(|p| p.seat == somebody)
@@ -105,7 +105,7 @@ impl Store {
     /// # Errors
     /// 22023 for a long identifier, 42710 if it is in use, 53200 if there is no room, 0A000 if it
     /// has notified or an advisory key is locked at both levels.
-    pub(super) fn check_prepare(
+    pub(crate) fn check_prepare(
         &mut self,
         session: SessionId,
         identifier: &str,
@@ -142,7 +142,7 @@ impl Store {
     ///
     /// # Panics
     /// If no transaction is open, or every seat is taken.
-    pub(super) fn prepare(&mut self, session: SessionId, identifier: &Arc<str>) {
+    pub(crate) fn prepare(&mut self, session: SessionId, identifier: &Arc<str>) {
         while self.xact(session).levels.len() > 1 {
             let level = (self.xact(session).levels.len() - 1) as u8;
             self.release_level(session);
@@ -203,7 +203,7 @@ impl Store {
     ///
     /// # Errors
     /// 42704 if there is none of this name.
-    pub(super) fn finish_prepared(
+    pub(crate) fn finish_prepared(
         &mut self,
         identifier: &str,
         commits: bool,
@@ -233,7 +233,7 @@ impl Store {
 
     /// Where the transaction of a seat is.
     #[cold]
-    pub(super) fn seat_slot(&self, seat: SessionId) -> Slot {
+    pub(crate) fn seat_slot(&self, seat: SessionId) -> Slot {
         match self.world.find(Key::Xact(seat)) {
             Some(slot) => slot,
             None => panic!("{seat:?} stands for no prepared transaction"),

@@ -6,10 +6,10 @@ use std::hash::Hash;
 use rowlock_model::schedule::SessionId;
 use smallvec::SmallVec;
 
-use super::lock::{LockMode, Tag, WaitRecord};
-use super::object::{Key, name};
-use super::version::{Birth, Death, Hold};
-use super::{Object, RelId, Store, VersionId, Xid};
+use crate::lock::{LockMode, Tag, WaitRecord};
+use crate::storage::object::{Key, name};
+use crate::storage::version::{Birth, Death, Hold};
+use crate::{Object, RelId, Store, VersionId, Xid};
 use rowlock_engine::trace::Trace;
 use rowlock_engine::world::{Digest, World};
 use rowlock_model::Row;
@@ -59,12 +59,12 @@ pub(crate) struct Relations {
 
 impl Level {
     /// What it did to whole relations, to be added to.
-    pub(super) fn relations_mut(&mut self) -> &mut Relations {
+    pub(crate) fn relations_mut(&mut self) -> &mut Relations {
         self.relations.get_or_insert_default()
     }
 
     /// What it did to whole relations, if anything.
-    pub(super) fn relations(&self) -> Option<&Relations> {
+    pub(crate) fn relations(&self) -> Option<&Relations> {
         self.relations.as_deref()
     }
 }
@@ -99,7 +99,7 @@ pub struct Xact {
 }
 
 impl Xact {
-    pub(super) fn new(session: SessionId) -> Xact {
+    pub(crate) fn new(session: SessionId) -> Xact {
         Xact {
             session,
             levels: SmallVec::new(),
@@ -123,7 +123,7 @@ impl Xact {
         u8::try_from(self.levels.len().saturating_sub(1)).expect("fewer than 256 savepoints")
     }
 
-    pub(super) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
+    pub(crate) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         self.session.hash(digest);
         digest.word(self.levels.len() as u64);
         for level in &self.levels {
@@ -182,7 +182,7 @@ impl Store {
         }
     }
 
-    pub(super) fn xact_mut(&mut self, session: SessionId) -> &mut Xact {
+    pub(crate) fn xact_mut(&mut self, session: SessionId) -> &mut Xact {
         let slot = self.xact_slot(session);
         match self.world.write(slot) {
             Object::Xact(xact) => xact,
@@ -254,7 +254,7 @@ impl Store {
         Store::xid_owner_in(&self.world, xid)
     }
 
-    pub(super) fn xid_owner_in(world: &World<Object>, xid: Xid) -> Option<Owner> {
+    pub(crate) fn xid_owner_in(world: &World<Object>, xid: Xid) -> Option<Owner> {
         Store::sessions_in(world).find_map(|session| {
             let Object::Xact(xact) = world.read(world.find(Key::Xact(session))?) else {
                 return None;
@@ -274,7 +274,7 @@ impl Store {
 
     /// Who acts for a session now.
     #[inline]
-    pub(super) fn owner(&self, session: SessionId) -> Owner {
+    pub(crate) fn owner(&self, session: SessionId) -> Owner {
         Owner {
             session,
             level: self.xact(session).depth(),
@@ -282,7 +282,7 @@ impl Store {
     }
 
     /// Notes that the innermost level does something to a version; gives who that is.
-    pub(super) fn note_touched(&mut self, session: SessionId, version: VersionId) -> Owner {
+    pub(crate) fn note_touched(&mut self, session: SessionId, version: VersionId) -> Owner {
         let xact = self.xact_mut(session);
         let level = xact.depth();
         if let Some(innermost) = xact.levels.last_mut()
@@ -294,7 +294,7 @@ impl Store {
     }
 
     /// A version that a session touched is gone.
-    pub(super) fn forget_touched(&mut self, session: SessionId, version: VersionId) {
+    pub(crate) fn forget_touched(&mut self, session: SessionId, version: VersionId) {
         for level in &mut self.xact_mut(session).levels {
             level.touched.retain(|touched| *touched != version);
         }
@@ -495,7 +495,7 @@ impl Store {
     /// The versions that the levels from `depth` on made or hold, each once: those they touched, and
     /// newer ones to which an update by somebody carried their locks.
     #[inline(always)]
-    pub(super) fn held_versions(&self, session: SessionId, depth: u8) -> SmallVec<[VersionId; 8]> {
+    pub(crate) fn held_versions(&self, session: SessionId, depth: u8) -> SmallVec<[VersionId; 8]> {
         let levels = &self.xact(session).levels[usize::from(depth)..];
         let mut held = SmallVec::new();
         for level in levels {
@@ -569,13 +569,13 @@ impl Store {
             version.birth = Birth::Committed(csn);
         }
         let mut ended = false;
-        let is_mine = |holder: &super::Holder| holder.owner.session == session;
+        let is_mine = |holder: &crate::Holder| holder.owner.session == session;
         for holder in version.holders.iter().filter(|holder| is_mine(holder)) {
             let (strength, updated) = match holder.hold {
                 Hold::Lock(_) => continue,
                 Hold::Update(strength, _) => (strength, true),
-                Hold::Delete(_) => (super::RowLock::Update, false),
-                Hold::Move(_) => (super::RowLock::Update, true),
+                Hold::Delete(_) => (crate::RowLock::Update, false),
+                Hold::Move(_) => (crate::RowLock::Update, true),
             };
             let moved = matches!(holder.hold, Hold::Move(_));
             ended = true;
@@ -593,7 +593,7 @@ impl Store {
     /// After snapshots were let go: commits that every kept snapshot sees now are settled; versions
     /// that nobody can reach any more are removed.
     #[inline]
-    pub(super) fn settle_commits(&mut self) {
+    pub(crate) fn settle_commits(&mut self) {
         if self.server().recent.is_empty() {
             return;
         }
@@ -695,7 +695,7 @@ impl Store {
         let horizon = self.horizon();
         let version = self.version_mut(id);
         let is_gone =
-            |holder: &super::Holder| holder.owner.session == session && holder.owner.level >= depth;
+            |holder: &crate::Holder| holder.owner.session == session && holder.owner.level >= depth;
         let updated = version
             .holders
             .iter()
@@ -744,7 +744,7 @@ impl Store {
     }
 
     /// The digests of what a session wrote depend on whether a statement of it is in flight.
-    pub(super) fn touch_written(&mut self, session: SessionId) {
+    pub(crate) fn touch_written(&mut self, session: SessionId) {
         let mut heaps: Vec<RelId> = Vec::new();
         for level in &self.xact(session).levels {
             for version in &level.touched {
@@ -761,7 +761,7 @@ impl Store {
 
     /// The digests of those who wait, pause or sleep in a statement name versions by rank and transactions by
     /// level: both may have changed.
-    pub(super) fn touch_waiters(&mut self) {
+    pub(crate) fn touch_waiters(&mut self) {
         for session in (0..self.session_count()).map(SessionId) {
             let wait = self.xact(session).wait;
             if wait.is_none() && self.session(session).flight.is_none() {

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Notice, Reply};
 
-use super::catalog::Edit;
-use super::statement::{Attempt, Halt};
-use super::{LockMode, LockScope, Postgres, Stop, Tag, WaitPolicy, errors};
-use crate::plan::catalog::{Catalog as _, IndexMethod, Relation, Table};
-use crate::sql::control::RelationName;
+use crate::session::statement::{Attempt, Halt};
+use crate::storage::catalog::Edit;
+use crate::{LockMode, LockScope, Postgres, Stop, Tag, WaitPolicy, errors};
+use rowlock_sql_postgres::parse::control::RelationName;
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, IndexMethod, Relation, Table};
 
 impl Postgres {
     /// Whether new rows of a GIN index wait in a list first.
     ///
     /// The server locks the index, which everybody who reads or writes the table has locked too.
     /// Locks of indexes are not kept here, so the table is locked.
-    pub(super) fn set_fast_update(
+    pub(crate) fn set_fast_update(
         &mut self,
         session: SessionId,
         name: &RelationName,
@@ -50,7 +50,7 @@ impl Postgres {
         );
         match granted {
             Ok(_) => {}
-            Err(Stop::Wait) => return Err(Halt::Wait(super::session::Waiting::Lock)),
+            Err(Stop::Wait) => return Err(Halt::Wait(crate::session::state::Waiting::Lock)),
             Err(Stop::Error(error)) => return Err((*error).into()),
         }
         // As it is now that others are kept out.

@@ -19,19 +19,19 @@ use std::sync::{Arc, LazyLock};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Notice, Reply, Value};
 
-use super::notify::Action;
-use super::session::{Block, Modes, PreparedText, Savepoint};
-use super::statement::{Attempt, Halt, Parsed};
-use super::{LockMode, LockScope, Postgres, Stop, Tag, WaitPolicy, errors};
-use crate::plan::catalog::{Catalog as _, Relation};
-use crate::plan::descendants;
-use crate::plan::qualified;
-use crate::sql::control::{
+use crate::session::notify::Action;
+use crate::session::state::{Block, Modes, PreparedText, Savepoint};
+use crate::session::statement::{Attempt, Halt, Parsed};
+use crate::{LockMode, LockScope, Postgres, Stop, Tag, WaitPolicy, errors};
+use rowlock_sql_postgres::parse::control::{
     Constraints, Control, Modes as Asked, RelationName, Setting, TableLockMode,
 };
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
+use rowlock_sql_postgres::plan::descendants;
+use rowlock_sql_postgres::plan::qualified;
 
 /// A setting that belongs to the transaction, as `SHOW` prints it.
-pub(super) fn transaction_setting(modes: Modes, name: &str) -> Option<Arc<str>> {
+pub(crate) fn transaction_setting(modes: Modes, name: &str) -> Option<Arc<str>> {
     let on_off = |b: bool| if b { "on" } else { "off" };
     let value = match name.to_ascii_lowercase().as_str() {
         "transaction_isolation" => modes.isolation.name(),
@@ -43,7 +43,7 @@ pub(super) fn transaction_setting(modes: Modes, name: &str) -> Option<Arc<str>> 
 }
 
 /// Whether a statement is accepted in a failed transaction.
-pub(super) fn ends_failed(control: &Control) -> bool {
+pub(crate) fn ends_failed(control: &Control) -> bool {
     matches!(
         control,
         Control::Commit { .. }
@@ -56,7 +56,7 @@ pub(super) fn ends_failed(control: &Control) -> bool {
 /// Whether a statement that has no query takes the snapshot of its transaction all the same. Most do (source:
 /// `PlannedStmtRequiresSnapshot`).
 #[inline]
-pub(super) fn takes_snapshot(control: &Control) -> bool {
+pub(crate) fn takes_snapshot(control: &Control) -> bool {
     matches!(
         control,
         Control::Discard(_)
@@ -71,7 +71,7 @@ pub(super) fn takes_snapshot(control: &Control) -> bool {
     )
 }
 
-pub(super) fn lock_mode(mode: TableLockMode) -> LockMode {
+pub(crate) fn lock_mode(mode: TableLockMode) -> LockMode {
     match mode {
         TableLockMode::AccessShare => LockMode::AccessShare,
         TableLockMode::RowShare => LockMode::RowShare,
@@ -115,7 +115,7 @@ const NO_TRANSACTION: &str = "there is no transaction in progress";
 
 impl Postgres {
     /// Runs a control statement.
-    pub(super) fn control(
+    pub(crate) fn control(
         &mut self,
         session: SessionId,
         control: &Control,
@@ -676,11 +676,11 @@ impl Postgres {
     }
 
     /// A table that a control statement names.
-    pub(super) fn named_table(
+    pub(crate) fn named_table(
         &mut self,
         session: SessionId,
         name: &RelationName,
-    ) -> Result<super::RelId, DbError> {
+    ) -> Result<crate::RelId, DbError> {
         let schema = self.schema(session);
         match schema.relation(name.schema.as_deref(), &name.name) {
             Some(Relation::Table(table)) if table.view.is_some() => {
@@ -703,7 +703,7 @@ impl Postgres {
 
     /// A statement that changes the catalogue begins: in REPEATABLE READ it takes the snapshot of
     /// its transaction.
-    pub(super) fn begin_utility(
+    pub(crate) fn begin_utility(
         &mut self,
         session: SessionId,
         tag: &str,
@@ -769,7 +769,9 @@ impl Postgres {
                 match granted {
                     Ok(true) => {}
                     Ok(false) => return Err(errors::table_lock_not_available(&shown).into()),
-                    Err(Stop::Wait) => return Err(Halt::Wait(super::session::Waiting::Lock)),
+                    Err(Stop::Wait) => {
+                        return Err(Halt::Wait(crate::session::state::Waiting::Lock));
+                    }
                     Err(Stop::Error(error)) => return Err((*error).into()),
                 }
             }
@@ -843,7 +845,7 @@ impl Postgres {
     }
 }
 
-pub(super) fn refuse(what: &str, parsed: &Parsed) -> Halt {
+pub(crate) fn refuse(what: &str, parsed: &Parsed) -> Halt {
     DbError::unsupported(what, Some(parsed.statement.offset)).into()
 }
 

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Reply, Row};
 
-use super::session::Block;
-use super::statement::{Attempt, Halt, Parsed};
-use super::{Postgres, RelId, errors};
-use crate::plan::PlanKind;
-use crate::plan::query::{Body, From, Query};
-use crate::sql::StatementKind;
-use crate::sql::control::Direction;
+use crate::session::state::Block;
+use crate::session::statement::{Attempt, Halt, Parsed};
+use crate::{Postgres, RelId, errors};
+use rowlock_sql_postgres::parse::StatementKind;
+use rowlock_sql_postgres::parse::control::Direction;
+use rowlock_sql_postgres::plan::PlanKind;
+use rowlock_sql_postgres::plan::query::{Body, From, Query};
 
 /// A cursor.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,7 +50,7 @@ fn goes_back(query: &Query) -> bool {
 impl Postgres {
     /// `DECLARE`.
     #[expect(clippy::too_many_arguments, reason = "what the statement says")]
-    pub(super) fn declare(
+    pub(crate) fn declare(
         &mut self,
         session: SessionId,
         name: &Arc<str>,
@@ -112,7 +112,7 @@ impl Postgres {
     }
 
     /// `FETCH`, `MOVE`.
-    pub(super) fn fetch(
+    pub(crate) fn fetch(
         &mut self,
         session: SessionId,
         name: &str,
@@ -137,7 +137,7 @@ impl Postgres {
     }
 
     /// `CLOSE`.
-    pub(super) fn close(&mut self, session: SessionId, name: Option<&str>) -> Result<Reply, Halt> {
+    pub(crate) fn close(&mut self, session: SessionId, name: Option<&str>) -> Result<Reply, Halt> {
         let cursors = Rc::make_mut(&mut self.store.session_mut(session).cursors);
         match name {
             None => {

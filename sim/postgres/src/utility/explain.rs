@@ -3,13 +3,13 @@
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
 
-use super::Postgres;
-use super::statement::Parsed;
-use crate::plan::PlanKind;
-use crate::plan::cost::{Pathway, Wanted};
-use crate::plan::expr::Expr;
-use crate::plan::query::{Body, From, Query, RangeKind, Select, Source};
-use crate::plan::write::Write;
+use crate::Postgres;
+use crate::session::statement::Parsed;
+use rowlock_sql_postgres::plan::PlanKind;
+use rowlock_sql_postgres::plan::cost::{Pathway, Wanted};
+use rowlock_sql_postgres::plan::expr::Expr;
+use rowlock_sql_postgres::plan::query::{Body, From, Query, RangeKind, Select, Source};
+use rowlock_sql_postgres::plan::write::Write;
 
 impl Postgres {
     /// The nodes of a statement's plan as `EXPLAIN (COSTS OFF)` names them, top first; without index-only
@@ -54,7 +54,7 @@ impl Postgres {
         };
         let Select {
             grouping: None,
-            distinct: crate::plan::query::Distinct::No,
+            distinct: rowlock_sql_postgres::plan::query::Distinct::No,
             source,
             ..
         } = &**select
@@ -95,7 +95,7 @@ impl Postgres {
         &self,
         source: &Source,
         wanted: &Wanted,
-        order: &[crate::plan::query::SortKey],
+        order: &[rowlock_sql_postgres::plan::query::SortKey],
     ) -> Option<(Vec<String>, usize)> {
         let chosen = self.store.way_chosen(source, wanted, order.len())?;
         let ways = source.ways.as_ref()?;

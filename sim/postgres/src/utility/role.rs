@@ -10,16 +10,16 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Notice, Reply};
 
-use super::catalog::{CatalogRow, Edit, Schema};
-use super::session::Waiting;
-use super::statement::{Attempt, Halt, Planned};
-use super::{Postgres, RelId, Stop, errors};
-use crate::plan::ddl::Ddl;
-use crate::plan::{PlanKind, TableLock};
-use crate::sql::control::{Privilege, RelationName};
+use crate::session::state::Waiting;
+use crate::session::statement::{Attempt, Halt, Planned};
+use crate::storage::catalog::{CatalogRow, Edit, Schema};
+use crate::{Postgres, RelId, Stop, errors};
+use rowlock_sql_postgres::parse::control::{Privilege, RelationName};
+use rowlock_sql_postgres::plan::ddl::Ddl;
+use rowlock_sql_postgres::plan::{PlanKind, TableLock};
 
 /// The role as which every session begins.
-pub(super) const SUPERUSER: &str = "postgres";
+pub(crate) const SUPERUSER: &str = "postgres";
 
 /// Stands for every role.
 const EVERYBODY: &str = "public";
@@ -36,7 +36,7 @@ impl Schema {
     }
 
     /// Whether a role exists.
-    pub(super) fn has_role(&self, role: &str) -> bool {
+    pub(crate) fn has_role(&self, role: &str) -> bool {
         role == SUPERUSER || self.roles.contains_key(role)
     }
 }
@@ -50,7 +50,7 @@ impl Postgres {
     }
 
     /// Whether the session's role may run a statement. Comes before any lock.
-    pub(super) fn check_privileges(
+    pub(crate) fn check_privileges(
         &mut self,
         session: SessionId,
         planned: &Planned,
@@ -106,7 +106,7 @@ impl Postgres {
     }
 
     /// A statement for which it is not modelled what a role that is no superuser may do.
-    pub(super) fn refuse_restricted(&self, session: SessionId, what: &str) -> Result<(), DbError> {
+    pub(crate) fn refuse_restricted(&self, session: SessionId, what: &str) -> Result<(), DbError> {
         match self.restricted_role(session) {
             Some(_) => {
                 let what = format!("{what} as a role that is no superuser");
@@ -117,7 +117,7 @@ impl Postgres {
     }
 
     /// `CREATE ROLE`.
-    pub(super) fn create_role(
+    pub(crate) fn create_role(
         &mut self,
         session: SessionId,
         name: &Arc<str>,
@@ -145,7 +145,7 @@ impl Postgres {
     }
 
     /// `DROP ROLE`.
-    pub(super) fn drop_roles(
+    pub(crate) fn drop_roles(
         &mut self,
         session: SessionId,
         names: &[Arc<str>],
@@ -204,7 +204,7 @@ impl Postgres {
     }
 
     /// `GRANT`, `REVOKE` of privileges on tables.
-    pub(super) fn grant(
+    pub(crate) fn grant(
         &mut self,
         session: SessionId,
         grants: bool,

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Notice, Reply};
 
-use super::catalog::Edit;
-use super::statement::{Attempt, Halt};
-use super::{LockMode, LockScope, Postgres, Stop, Tag, WaitPolicy, errors};
-use crate::plan::catalog::{Catalog as _, Relation, Sequence};
-use crate::plan::types::Type;
-use crate::sql::control::{RelationName, SequenceChange};
+use crate::session::statement::{Attempt, Halt};
+use crate::storage::catalog::Edit;
+use crate::{LockMode, LockScope, Postgres, Stop, Tag, WaitPolicy, errors};
+use rowlock_sql_postgres::parse::control::{RelationName, SequenceChange};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation, Sequence};
+use rowlock_sql_postgres::plan::types::Type;
 
 /// The bounds of the type of a sequence.
 fn bounds(ty: Type) -> (i64, i64) {
@@ -114,7 +114,7 @@ fn within(what: &str, value: i64, sequence: &Sequence) -> Result<(), DbError> {
 
 impl Postgres {
     /// `ALTER SEQUENCE`.
-    pub(super) fn alter_sequence(
+    pub(crate) fn alter_sequence(
         &mut self,
         session: SessionId,
         name: &RelationName,
@@ -150,7 +150,7 @@ impl Postgres {
         );
         match granted {
             Ok(_) => {}
-            Err(Stop::Wait) => return Err(Halt::Wait(super::session::Waiting::Lock)),
+            Err(Stop::Wait) => return Err(Halt::Wait(crate::session::state::Waiting::Lock)),
             Err(Stop::Error(error)) => return Err((*error).into()),
         }
         // As it is now that others are kept out.

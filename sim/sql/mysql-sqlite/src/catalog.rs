@@ -3,10 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::expr::Expr;
-use super::program::{Locals, Program};
-use super::query::Kind;
-use super::types::{Affinity, Collation, DeclaredType};
+use crate::plan::expr::Expr;
+use crate::plan::program::{Locals, Program};
+use crate::plan::query::Kind;
+use crate::types::{Affinity, Collation, DeclaredType};
 
 /// Names a table for as long as it exists; the engine numbers them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::types::{Collation, Order};
+use crate::types::{Collation, Order};
 
 /// Compares two texts.
 pub(super) fn compare(collation: Collation, a: &str, b: &str) -> Ordering {

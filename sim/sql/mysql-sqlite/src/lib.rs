@@ -12,39 +12,17 @@
 //! * [`program`]: procedures, functions and triggers.
 //! * [`storage`]: what an engine offers to the executor.
 
-mod alter;
-mod arithmetic;
-pub mod ast;
+pub mod bind;
 pub mod catalog;
-mod charset;
-pub mod chosen;
 pub mod collate;
-mod encode;
 pub mod errors;
-pub mod eval;
-pub mod expr;
-pub mod function;
-mod json;
-mod lex;
-pub mod lower;
-mod mysql_time;
-mod numeric;
+pub mod exec;
+pub mod functions;
 pub mod parse;
 pub mod plan;
-pub mod program;
-pub mod query;
-pub mod rewrite;
-pub mod run;
-mod sqlite_time;
-pub mod storage;
-pub mod store;
-pub mod table_function;
-pub mod temporal;
-pub mod trigger;
 pub mod types;
 pub mod value;
-mod walk;
 
-pub use lower::lower;
-pub use lower::{Scalar, lower_in_trigger, lower_scalar, tables_met};
+pub use bind::lower;
+pub use bind::{Scalar, lower_in_trigger, lower_scalar, tables_met};
 pub use parse::parse;

@@ -11,11 +11,11 @@ use rowlock_model::value::civil;
 use rust_decimal::Decimal;
 use rust_decimal::prelude::{FromPrimitive, ToPrimitive};
 
-use super::collate;
-use super::expr::Comparison;
-use super::json;
-use super::temporal;
-use super::types::Affinity;
+use crate::collate;
+use crate::functions::json;
+use crate::functions::temporal;
+use crate::plan::expr::Comparison;
+use crate::types::Affinity;
 
 /// A number that a text begins with, as both products read it; 0 if it begins with none. The second
 /// part says whether the whole text is the number (spaces around it do not count).
@@ -374,7 +374,7 @@ fn compare_floats(a: f64, b: f64) -> Ordering {
     a.partial_cmp(&b).unwrap_or(Ordering::Equal)
 }
 
-fn compare_classes(left: &Value, right: &Value, collation: super::types::Collation) -> Ordering {
+fn compare_classes(left: &Value, right: &Value, collation: crate::types::Collation) -> Ordering {
     match (left, right) {
         (Value::Int(a), Value::Int(b)) => a.cmp(b),
         (Value::Int(a), Value::Float(b)) => compare_int_float(*a, *b),

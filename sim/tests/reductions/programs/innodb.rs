@@ -1,11 +1,11 @@
 //! Programs on MySQL and MariaDB, with every kind of fault.
 
 use proptest::prelude::*;
+use rowlock_explorer::Explorer;
 use rowlock_model::Isolation;
 use rowlock_model::verdict::Bounds;
-use rowlock_sim::engine::innodb::InnoDb;
-use rowlock_sim::engine::innodb::flavour::Flavour;
-use rowlock_sim::explore::Explorer;
+use rowlock_mysql::InnoDb;
+use rowlock_mysql::flavor::Flavour;
 
 use super::script::{self, Template};
 
@@ -29,7 +29,7 @@ const MORE_TABLES: &str = "\
 
 impl Program {
     /// The exploration of it.
-    pub(crate) fn explorer(&self) -> Explorer<InnoDb> {
+    pub(crate) fn explorer(&self) -> Explorer {
         let database = InnoDb::new(self.flavour);
         let explorer = script::explorer(database, self.bounds.clone()).setup(MORE_TABLES);
         script::with_clients(explorer, &self.clients, |label, client| {

@@ -1,10 +1,10 @@
 //! Programs on PostgreSQL that keep times while the clock moves: leases that are taken, renewed and run out.
 
 use proptest::prelude::*;
+use rowlock_explorer::Explorer;
 use rowlock_model::Isolation;
 use rowlock_model::verdict::Bounds;
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::explore::Explorer;
+use rowlock_postgres::Postgres;
 
 use super::script::{self, Template};
 
@@ -23,7 +23,7 @@ const TABLE: &str = "CREATE TABLE lease \
 
 impl Program {
     /// The exploration of it.
-    pub(crate) fn explorer(&self) -> Explorer<Postgres> {
+    pub(crate) fn explorer(&self) -> Explorer {
         let explorer = script::explorer(Postgres::default(), self.bounds.clone())
             .setup(TABLE)
             .setup(self.rows)

@@ -8,11 +8,11 @@ pub(crate) mod sqlite;
 use std::rc::Rc;
 
 use proptest::prelude::*;
+use rowlock_explorer::toy::{Mutant, Toy};
+use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{ErrorClass, Isolation, Session as _, Value};
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::explore::{Control, Explorer, ProcessSpec, Worker};
-use rowlock_sim::toy::{Mutant, Toy};
+use rowlock_postgres::Postgres;
 
 use script::{Script, Text};
 
@@ -100,7 +100,7 @@ impl Text for Statement {
 
 impl Program {
     /// The exploration of it.
-    pub(crate) fn explorer(&self) -> Explorer<Postgres> {
+    pub(crate) fn explorer(&self) -> Explorer {
         let bounds = Bounds {
             crashes: self.crashes,
             ..Bounds::default()
@@ -239,7 +239,7 @@ async fn toy_work(mut worker: Worker, client: Rc<ToyClient>) -> Control<()> {
 
 impl ToyProgram {
     /// The exploration of it.
-    pub(crate) fn explorer(&self) -> Explorer<Toy> {
+    pub(crate) fn explorer(&self) -> Explorer {
         let explorer = Explorer::new(Toy::new(self.rows).with(self.mutant))
             .without_contention()
             .may_hang()

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 
 use proptest::prelude::*;
+use rowlock_engine::database::Engine;
+use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
 use rowlock_model::verdict::{Bounds, Limits};
 use rowlock_model::{DbError, ErrorClass, Isolation, Session, Value};
-use rowlock_sim::database::Database;
-use rowlock_sim::explore::{Control, Explorer, ProcessSpec, Worker};
 
 /// A statement.
 pub(crate) trait Text {
@@ -130,7 +130,7 @@ const SETUP: &str = "CREATE TABLE a (id INT PRIMARY KEY, v INT NOT NULL); \
     INSERT INTO a VALUES (1, 0), (2, 0); INSERT INTO b VALUES (1, 0), (2, 10)";
 
 /// The exploration of a program in SQL, without its sessions.
-pub(crate) fn explorer<D: Database>(database: D, bounds: Bounds) -> Explorer<D> {
+pub(crate) fn explorer<D: Engine + Clone>(database: D, bounds: Bounds) -> Explorer {
     Explorer::new(database)
         .setup(SETUP)
         .without_contention()
@@ -146,11 +146,11 @@ pub(crate) fn explorer<D: Database>(database: D, bounds: Bounds) -> Explorer<D> 
 }
 
 /// Adds sessions; neighbours that are alike are processes of one kind.
-pub(crate) fn with_clients<D: Database, C: PartialEq>(
-    mut explorer: Explorer<D>,
+pub(crate) fn with_clients<C: PartialEq>(
+    mut explorer: Explorer,
     clients: &[C],
     process: impl Fn(String, &C) -> ProcessSpec,
-) -> Explorer<D> {
+) -> Explorer {
     let mut number = 0;
     for alike in clients.chunk_by(PartialEq::eq) {
         let process = process(format!("client{number}"), &alike[0]);

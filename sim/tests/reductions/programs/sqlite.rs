@@ -1,9 +1,9 @@
 //! Programs on SQLite, with every kind of fault.
 
 use proptest::prelude::*;
+use rowlock_explorer::Explorer;
 use rowlock_model::verdict::Bounds;
-use rowlock_sim::engine::sqlite::Sqlite;
-use rowlock_sim::explore::Explorer;
+use rowlock_sqlite::Sqlite;
 
 use super::script::{self, Script, Template};
 
@@ -16,7 +16,7 @@ pub(crate) struct Program {
 
 impl Program {
     /// The exploration of it.
-    pub(crate) fn explorer(&self) -> Explorer<Sqlite> {
+    pub(crate) fn explorer(&self) -> Explorer {
         let explorer = script::explorer(Sqlite::default(), self.bounds.clone());
         script::with_clients(explorer, &self.clients, |label, client| {
             client.process(label)

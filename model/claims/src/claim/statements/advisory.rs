@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::super::mutation::Mutation;
-use super::super::table::{DeclarationError, KeyPart};
-use super::super::text::{Arg, Statement, Writer};
 use super::Take;
-use super::author::Author;
-use crate::Dialect;
+use super::builder::Author;
+use crate::claim::mutation::Mutation;
+use crate::claim::table::{DeclarationError, KeyPart};
+use crate::claim::text::{Arg, Statement, Writer};
+use rowlock_model::Dialect;
 
 impl Author<'_> {
     /// The pieces of the key, checked for the database.

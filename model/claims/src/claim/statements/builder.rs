@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::super::mutation::Mutation;
-use super::super::table::{DeclarationError, Form, InstantType, Table};
-use super::super::text::{Arg, Writer};
-use super::super::token::{Clock, TokenRule};
 use super::{Rules, fence_column};
-use crate::Dialect;
+use crate::claim::mutation::Mutation;
+use crate::claim::table::{DeclarationError, Form, InstantType, Table};
+use crate::claim::text::{Arg, Writer};
+use crate::claim::token::{Clock, TokenRule};
+use rowlock_model::Dialect;
 
 /// Writes the texts for one table.
 pub(super) struct Author<'t> {

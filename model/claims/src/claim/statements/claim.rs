@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::super::mutation::Mutation;
-use super::super::table::DeclarationError;
-use super::super::text::{OfIds, Statement, Writer};
 use super::LeaseClaim;
-use super::author::Author;
-use crate::Dialect;
+use super::builder::Author;
+use crate::claim::mutation::Mutation;
+use crate::claim::table::DeclarationError;
+use crate::claim::text::{OfIds, Statement, Writer};
+use rowlock_model::Dialect;
 
 impl Author<'_> {
     /// `SELECT` of the first claimable rows in claim order, locked or not. Of a FIFO queue only the

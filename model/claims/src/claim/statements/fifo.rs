@@ -1,10 +1,10 @@
 //! FIFO queues: only the first unfinished row is claimed, and only while no other one is in work.
 
-use super::super::mutation::Mutation;
-use super::super::table::{DeclarationError, Form};
-use super::super::text::{Arg, Statement, Writer};
-use super::author::Author;
-use crate::Dialect;
+use super::builder::Author;
+use crate::claim::mutation::Mutation;
+use crate::claim::table::{DeclarationError, Form};
+use crate::claim::text::{Arg, Statement, Writer};
+use rowlock_model::Dialect;
 
 /// What keeps two claimers of a FIFO queue apart while they look for its head.
 ///
@@ -25,11 +25,11 @@ pub enum FifoGuard {
 
 /// The statements of a guard, on the connection of the claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in super::super) struct Guard {
+pub(in crate::claim) struct Guard {
     /// Answers true if the queue is ours. Runs after the transaction has begun.
-    pub(in super::super) take: Statement,
+    pub(in crate::claim) take: Statement,
     /// Gives the guard back after the transaction; `None`: the transaction's end does.
-    pub(in super::super) release: Option<Statement>,
+    pub(in crate::claim) release: Option<Statement>,
 }
 
 impl Author<'_> {

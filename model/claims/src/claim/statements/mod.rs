@@ -4,7 +4,7 @@
 //! due instant, id; each part only if the table has the column.
 
 mod advisory;
-mod author;
+mod builder;
 mod claim;
 mod fifo;
 mod settle;
@@ -16,8 +16,8 @@ use super::settle::Settlement;
 use super::table::{DeclarationError, Form, Table};
 use super::text::{OfIds, Statement};
 use super::token::{Clock, TokenRule};
-use crate::Dialect;
-use author::Author;
+use builder::Author;
+use rowlock_model::Dialect;
 
 pub use fifo::FifoGuard;
 pub(super) use fifo::Guard;

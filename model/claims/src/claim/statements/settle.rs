@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::super::mutation::Mutation;
-use super::super::table::{DeadLetter, Form};
-use super::super::text::{Arg, Statement, Writer};
-use super::super::token::Clock;
 use super::Settlements;
-use super::author::Author;
-use crate::Dialect;
+use super::builder::Author;
+use crate::claim::mutation::Mutation;
+use crate::claim::table::{DeadLetter, Form};
+use crate::claim::text::{Arg, Statement, Writer};
+use crate::claim::token::Clock;
+use rowlock_model::Dialect;
 
 impl Author<'_> {
     pub(super) fn settlements(&self) -> Settlements {

@@ -100,8 +100,8 @@ fn a_fifo_queue_is_claimed_at_read_committed() {
     let host = server(true, |_| false);
     for transaction in [
         Transaction::DatabaseDefault,
-        Transaction::At(crate::Isolation::RepeatableRead),
-        Transaction::At(crate::Isolation::Serializable),
+        Transaction::At(rowlock_model::Isolation::RepeatableRead),
+        Transaction::At(rowlock_model::Isolation::Serializable),
     ] {
         let options = RowLockOptions {
             fifo: fifo(),

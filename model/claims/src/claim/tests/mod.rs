@@ -9,7 +9,7 @@ mod texts;
 
 use super::*;
 use crate::fake::{FakeHost, affected, rows};
-use crate::{DbError, Dialect, Host, Reply, Value};
+use rowlock_model::{DbError, Dialect, Host, Reply, Value};
 
 /// Microseconds in a second.
 const SECOND: i64 = 1_000_000;

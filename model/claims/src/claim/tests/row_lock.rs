@@ -1,8 +1,8 @@
 //! The row-lock form, call by call.
 
 use super::*;
-use crate::Isolation;
 use crate::fake::Call;
+use rowlock_model::Isolation;
 
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 

@@ -4,8 +4,8 @@ use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use super::super::slot::{Lost, Slots};
 use super::*;
+use crate::claim::slot::{Lost, Slots};
 
 fn token(expiry_micros: i64) -> Token {
     Token {

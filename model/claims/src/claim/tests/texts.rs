@@ -1,11 +1,11 @@
 //! The texts, as the servers get them.
 
-use super::super::settle::Settlement;
-use super::super::statements::{
+use super::*;
+use crate::claim::settle::Settlement;
+use crate::claim::statements::{
     AdvisoryStatements, LeaseClaim, LeaseStatements, RowLockStatements, Rules, Settlements,
 };
-use super::super::text::{Statement, Values};
-use super::*;
+use crate::claim::text::{Statement, Values};
 use std::time::Duration;
 
 /// The text of a statement for seven rows.

@@ -8,7 +8,7 @@ use std::task::{Context, Waker};
 
 use super::*;
 use crate::fake::{Call, FakeHost, FakeSession, rows};
-use crate::{DbError, ErrorClass, Reply, Value};
+use rowlock_model::{DbError, ErrorClass, Reply, Value};
 
 const PID: i64 = 4711;
 

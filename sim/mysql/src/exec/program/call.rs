@@ -6,22 +6,22 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Reply, Value};
 
-use super::super::database::InnoDb;
-use super::super::errors;
-use super::super::handler::Handler;
-use super::super::metadata::MetaMode;
-use super::super::run::{Entry, Run};
-use super::super::statement::{Halt, Parsed, metadata_halt};
 use super::{Activation, Invocation, Numbers, Stored, Within};
-use rowlock_loose::ast::{Node, NodeKind, TableName};
-use rowlock_loose::catalog::Table;
-use rowlock_loose::errors::sentence;
-use rowlock_loose::program::{Event, Firing, Locals, ProgramKind};
-use rowlock_loose::storage::Stop;
+use crate::database::InnoDb;
+use crate::errors;
+use crate::exec::handler::Handler;
+use crate::lock::mdl::MetaMode;
+use crate::session::statement::{Halt, Parsed, metadata_halt};
+use crate::storage::journal::{Entry, Run};
+use rowlock_sql_mysql_sqlite::catalog::Table;
+use rowlock_sql_mysql_sqlite::errors::sentence;
+use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::parse::ast::{Node, NodeKind, TableName};
+use rowlock_sql_mysql_sqlite::plan::program::{Event, Firing, Locals, ProgramKind};
 
 impl InnoDb {
     /// `CALL`, from its begin or from where it waited.
-    pub(in super::super) fn call(
+    pub(crate) fn call(
         &mut self,
         session: SessionId,
         (name, args): (&TableName, &[Node]),
@@ -76,7 +76,7 @@ impl InnoDb {
         }
     }
 
-    pub(in super::super) fn procedure(&mut self, name: &TableName) -> Result<Rc<Stored>, DbError> {
+    pub(crate) fn procedure(&mut self, name: &TableName) -> Result<Rc<Stored>, DbError> {
         self.store.reads_schema();
         let home = &self.store.database;
         let database = name.schema.as_ref().map_or(home, |schema| &schema.name);
@@ -138,7 +138,7 @@ impl InnoDb {
                 return Err(errors::mysql(1414, "42000", message).into());
             }
             arguments.push(match direction {
-                rowlock_loose::program::Direction::Out => Value::Null,
+                rowlock_sql_mysql_sqlite::plan::program::Direction::Out => Value::Null,
                 _ => {
                     let value = self.scalar(session, arg, parsed, values, run)?;
                     self.converted(session, &program.variables[at], value)?
@@ -225,7 +225,7 @@ impl InnoDb {
     }
 
     /// Begins a program that a statement needs.
-    pub(in super::super) fn invoke(
+    pub(crate) fn invoke(
         &mut self,
         session: SessionId,
         invocation: Invocation,
@@ -260,11 +260,7 @@ impl InnoDb {
     }
 
     /// Runs the program that a statement needs to its end, and gives the statement its value.
-    pub(in super::super) fn finish_program(
-        &mut self,
-        session: SessionId,
-        run: &mut Run,
-    ) -> Result<(), Halt> {
+    pub(crate) fn finish_program(&mut self, session: SessionId, run: &mut Run) -> Result<(), Halt> {
         let mut program = run.inner.take().expect("there is one");
         let result = self.proceed(session, &mut program);
         if let Err(Halt::Wait(waiting)) = result {
@@ -283,7 +279,7 @@ impl InnoDb {
             None => {
                 let new = program
                     .locals
-                    .column(rowlock_loose::program::TriggerRow::New, 0);
+                    .column(rowlock_sql_mysql_sqlite::plan::program::TriggerRow::New, 0);
                 program.values.split_off(new)
             }
         });
@@ -328,11 +324,7 @@ impl Handler<'_> {
     }
 
     /// Calls a stored function.
-    pub(in super::super) fn stored_function(
-        &mut self,
-        name: &str,
-        args: &[Value],
-    ) -> Result<Value, Stop> {
+    pub(crate) fn stored_function(&mut self, name: &str, args: &[Value]) -> Result<Value, Stop> {
         let schema = self.store.schema();
         let Some(stored) = schema.program(ProgramKind::Function, name).cloned() else {
             let database = &self.store.database;
@@ -348,7 +340,7 @@ impl Handler<'_> {
     }
 
     /// Runs the triggers of a table for one row, one after the other.
-    pub(in super::super) fn fire_triggers(
+    pub(crate) fn fire_triggers(
         &mut self,
         table: &Arc<Table>,
         firing: Firing,

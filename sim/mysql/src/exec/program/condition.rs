@@ -3,16 +3,16 @@
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Reply, Value};
 
-use super::super::database::InnoDb;
-use super::super::errors;
-use super::super::run::Run;
-use super::super::statement::{Halt, Parsed, notices};
-use rowlock_loose::ast::Node;
-use rowlock_loose::program::{Diagnosis, Into, Signal};
+use crate::database::InnoDb;
+use crate::errors;
+use crate::session::statement::{Halt, Parsed, notices};
+use crate::storage::journal::Run;
+use rowlock_sql_mysql_sqlite::parse::ast::Node;
+use rowlock_sql_mysql_sqlite::plan::program::{Diagnosis, Into, Signal};
 
 impl InnoDb {
     /// `SIGNAL`, `RESIGNAL`: an error, or a warning.
-    pub(in super::super) fn signal(
+    pub(crate) fn signal(
         &mut self,
         session: SessionId,
         signal: &Signal,
@@ -67,7 +67,7 @@ impl InnoDb {
     }
 
     /// `GET DIAGNOSTICS`.
-    pub(in super::super) fn get_diagnostics(
+    pub(crate) fn get_diagnostics(
         &mut self,
         session: SessionId,
         (condition, items): (Option<&Node>, &[Diagnosis]),

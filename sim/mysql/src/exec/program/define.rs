@@ -6,23 +6,25 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
-use super::super::catalog::Names;
-use super::super::database::InnoDb;
-use super::super::errors;
-use super::super::metadata::{self, MetaMode};
-use super::super::statement::Planned;
-use super::super::variables;
 use super::Stored;
+use crate::database::InnoDb;
+use crate::errors;
+use crate::lock::mdl::{self, MetaMode};
+use crate::session::statement::Planned;
+use crate::session::variables;
+use crate::storage::catalog::Names;
 use rowlock_engine::stamp;
-use rowlock_loose::ast::{Control, Node, SetItem, Statement};
-use rowlock_loose::catalog::ConflictAction;
-use rowlock_loose::plan::{Plan, PlanKind, TableUse};
-use rowlock_loose::program::{Event, Firing, Instruction, Locals, Program, ProgramKind};
-use rowlock_loose::{lower, lower_scalar};
+use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
+use rowlock_sql_mysql_sqlite::parse::ast::{Control, Node, SetItem, Statement};
+use rowlock_sql_mysql_sqlite::plan::program::{
+    Event, Firing, Instruction, Locals, Program, ProgramKind,
+};
+use rowlock_sql_mysql_sqlite::plan::{Plan, PlanKind, TableUse};
+use rowlock_sql_mysql_sqlite::{lower, lower_scalar};
 
 /// The name of the metadata lock of a program.
-pub(in super::super) fn lock_name(kind: ProgramKind, name: &str) -> Arc<str> {
-    metadata::of_kind(kind.name(), &name.to_lowercase())
+pub(crate) fn lock_name(kind: ProgramKind, name: &str) -> Arc<str> {
+    mdl::of_kind(kind.name(), &name.to_lowercase())
 }
 
 /// Tables that programs use, each once and as strongly as the strongest use.
@@ -43,7 +45,7 @@ impl Used {
 
 impl InnoDb {
     /// `CREATE PROCEDURE` and the like.
-    pub(in super::super) fn create_program(
+    pub(crate) fn create_program(
         &mut self,
         session: SessionId,
         program: &Arc<Program>,
@@ -126,7 +128,7 @@ impl InnoDb {
     }
 
     /// `DROP PROCEDURE` and the like.
-    pub(in super::super) fn drop_program(
+    pub(crate) fn drop_program(
         &mut self,
         kind: ProgramKind,
         name: &str,
@@ -155,7 +157,7 @@ impl InnoDb {
 
     /// What the triggers and functions of a statement need is locked before it begins, whether they come to
     /// use it or not.
-    pub(in super::super) fn locks_of_programs(
+    pub(crate) fn locks_of_programs(
         &self,
         session: SessionId,
         plan: &Plan,
@@ -166,7 +168,7 @@ impl InnoDb {
     }
 
     /// What functions need, beginning with themselves.
-    pub(in super::super) fn locks_of_functions(
+    pub(crate) fn locks_of_functions(
         &self,
         session: SessionId,
         functions: &[Arc<Program>],
@@ -179,7 +181,7 @@ impl InnoDb {
     }
 
     /// The tables that the triggers of a table use, whatever is changed.
-    pub(in super::super) fn locks_of_triggers(
+    pub(crate) fn locks_of_triggers(
         &self,
         session: SessionId,
         table: &str,
@@ -293,7 +295,7 @@ fn expressions(control: &Control) -> Vec<&Node> {
 }
 
 /// The changes that a statement may make to a row of its target.
-pub(in super::super) fn events(plan: &Plan) -> Vec<Event> {
+pub(crate) fn events(plan: &Plan) -> Vec<Event> {
     match &plan.kind {
         PlanKind::Insert(insert) => {
             let mut events = vec![Event::Insert];

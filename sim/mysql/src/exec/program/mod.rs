@@ -17,7 +17,7 @@ mod condition;
 mod define;
 mod step;
 
-pub(super) use define::{events, lock_name};
+pub(crate) use define::{events, lock_name};
 
 use std::hash::Hash;
 use std::rc::Rc;
@@ -25,10 +25,10 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Reply, Row, Value};
 
-use super::run::Run;
-use super::statement::Parsed;
+use crate::session::statement::Parsed;
+use crate::storage::journal::Run;
 use rowlock_engine::world::Digest;
-use rowlock_loose::program::{Instruction, Locals, Program, ProgramKind};
+use rowlock_sql_mysql_sqlite::plan::program::{Instruction, Locals, Program, ProgramKind};
 
 /// A stored program, with the plans of its statements.
 #[derive(Debug)]
@@ -170,7 +170,7 @@ impl Activation {
 #[derive(Debug)]
 pub struct Invocation {
     stored: Rc<Stored>,
-    table: Option<Arc<rowlock_loose::catalog::Table>>,
+    table: Option<Arc<rowlock_sql_mysql_sqlite::catalog::Table>>,
     /// The arguments, or the old and the new row.
     values: Vec<Value>,
 }

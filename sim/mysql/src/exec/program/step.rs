@@ -6,16 +6,16 @@ use std::rc::Rc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, ErrorClass, Reply, Value};
 
-use super::super::database::InnoDb;
-use super::super::errors;
-use super::super::run::Run;
-use super::super::statement::Halt;
 use super::{Activation, Handling, Opened};
-use rowlock_loose::catalog::Column;
-use rowlock_loose::errors::with_full_name;
-use rowlock_loose::program::{Instruction, Into, ProgramKind, TriggerRow};
-use rowlock_loose::store::store;
-use rowlock_loose::value::truth;
+use crate::database::InnoDb;
+use crate::errors;
+use crate::session::statement::Halt;
+use crate::storage::journal::Run;
+use rowlock_sql_mysql_sqlite::catalog::Column;
+use rowlock_sql_mysql_sqlite::errors::with_full_name;
+use rowlock_sql_mysql_sqlite::exec::assign::store;
+use rowlock_sql_mysql_sqlite::plan::program::{Instruction, Into, ProgramKind, TriggerRow};
+use rowlock_sql_mysql_sqlite::value::truth;
 
 /// How many instructions a program may carry out. On a server a loop without an end runs until it is killed.
 const STEPS_MAX: u32 = 1_000_000;
@@ -159,7 +159,7 @@ impl InnoDb {
         &mut self,
         session: SessionId,
         program: &mut Activation,
-        parsed: &super::super::statement::Parsed,
+        parsed: &crate::session::statement::Parsed,
     ) -> Result<(), Halt> {
         program.run.handled = program.handling.last().map(|h| h.error.clone());
         let result = self.statement(session, parsed, &program.values, &mut program.run);

@@ -2,12 +2,12 @@
 
 use rowlock_model::{DbError, ErrorClass, Value};
 
-use super::super::{Exec, Stop};
 use super::frame::{Frame, Slot};
 use super::step::Go;
 use super::{Entered, Outcome};
-use crate::plan::types::Type;
-use crate::sql::plpgsql::{Block, Condition, Handler};
+use crate::exec::{Exec, Stop};
+use rowlock_sql_postgres::parse::plpgsql::{Block, Condition, Handler};
+use rowlock_sql_postgres::plan::types::Type;
 
 impl Exec<'_> {
     /// Runs the body of a block, and its handler if it fails with what one catches.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
 
-use super::super::{Exec, Stop};
-use crate::catalog::{CatalogRow, Edit, NewName};
-use crate::plan::catalog::Trigger;
-use crate::plan::routine::{Routine, RoutineId};
+use crate::exec::{Exec, Stop};
+use crate::storage::catalog::{CatalogRow, Edit, NewName};
+use rowlock_sql_postgres::plan::catalog::Trigger;
+use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
 
 /// The number of a function that another one may replace.
 fn replaceable(known: &Routine, new: &Routine, replace: bool) -> Result<Value, Stop> {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
 
-use super::super::trigger::Firing;
-use super::super::{Exec, Stop};
 use super::frame::{Datum, Frame, Record, Shape, Slot, columns_of};
 use super::{Body, Entered, Outcome};
 use crate::errors;
-use crate::plan::catalog::Timing;
-use crate::plan::types::Type;
+use crate::exec::trigger::Firing;
+use crate::exec::{Exec, Stop};
+use rowlock_sql_postgres::plan::catalog::Timing;
+use rowlock_sql_postgres::plan::types::Type;
 
 impl Exec<'_> {
     /// Calls the function of a trigger: the row that it returns.

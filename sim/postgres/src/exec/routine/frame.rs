@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
 
-use super::super::{Exec, Stop};
-use crate::plan::catalog::{Catalog as _, Table};
-use crate::plan::query::OutputColumn;
-use crate::plan::routine::Routine;
-use crate::plan::types::coerce::{Context, can_coerce};
-use crate::plan::types::convert::{Conversion, convert};
-use crate::plan::types::{Declared, Type, output};
-use crate::plan::variables::{Variable, VariableKind, Variables};
-use crate::sql::plpgsql::Target;
+use crate::exec::{Exec, Stop};
+use rowlock_sql_postgres::parse::plpgsql::Target;
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
+use rowlock_sql_postgres::plan::query::OutputColumn;
+use rowlock_sql_postgres::plan::routine::Routine;
+use rowlock_sql_postgres::plan::types::coerce::{Context, can_coerce};
+use rowlock_sql_postgres::plan::types::convert::{Conversion, convert};
+use rowlock_sql_postgres::plan::types::{Declared, Type, output};
+use rowlock_sql_postgres::plan::variables::{Variable, VariableKind, Variables};
 
 /// A row with its columns.
 #[derive(Clone, Debug, PartialEq)]

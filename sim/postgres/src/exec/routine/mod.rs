@@ -36,18 +36,18 @@ use self::frame::{Datum, Frame, Record};
 use super::bound::Around;
 use super::select::RowSink;
 use super::{Exec, Flow, Stop};
-use crate::control::lock_mode;
-use crate::plan::ddl::Ddl;
-use crate::plan::expr::{self, Expr, Scope, Volatility};
-use crate::plan::query::OutputColumn;
-use crate::plan::routine::{Body, Returns, Routine};
-use crate::plan::types::{Type, output};
-use crate::plan::variables::Variables;
-use crate::plan::{PlanKind, argument_variables};
-use crate::plan::{Rejected, TableLock};
-use crate::sql::Statement;
-use crate::statement::{Planned, plan_of, refuse_writing};
+use crate::session::statement::{Planned, plan_of, refuse_writing};
+use crate::utility::control::lock_mode;
 use crate::{Entry, Run, Store, errors};
+use rowlock_sql_postgres::parse::Statement;
+use rowlock_sql_postgres::plan::ddl::Ddl;
+use rowlock_sql_postgres::plan::expr::{self, Expr, Scope, Volatility};
+use rowlock_sql_postgres::plan::query::OutputColumn;
+use rowlock_sql_postgres::plan::routine::{Body, Returns, Routine};
+use rowlock_sql_postgres::plan::types::{Type, output};
+use rowlock_sql_postgres::plan::variables::Variables;
+use rowlock_sql_postgres::plan::{PlanKind, argument_variables};
+use rowlock_sql_postgres::plan::{Rejected, TableLock};
 
 /// Deeper calls than this are refused: the server's limit is the size of its stack.
 const DEEPEST: usize = 24;
@@ -413,7 +413,7 @@ impl Exec<'_> {
         variables: &Variables,
     ) -> Result<Rc<Planned>, Stop> {
         let stamp = self.visible_schema().1;
-        let key = super::super::store::BodyKey {
+        let key = crate::storage::store::BodyKey {
             text: Arc::clone(text),
             types: types.to_vec(),
             variables: variables.clone(),

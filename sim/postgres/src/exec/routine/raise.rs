@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, ErrorClass};
 
-use super::super::{Exec, Stop};
 use super::frame::Frame;
-use crate::sql::plpgsql::{Raise, RaiseOption, Raised, state_of};
+use crate::exec::{Exec, Stop};
+use rowlock_sql_postgres::parse::plpgsql::{Raise, RaiseOption, Raised, state_of};
 
 impl Exec<'_> {
     pub(super) fn raise(&mut self, frame: &mut Frame<'_>, raise: &Raise) -> Result<(), Stop> {

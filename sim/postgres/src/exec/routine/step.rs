@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
 
-use super::super::{Exec, Flow, Stop};
 use super::frame::{Datum, Frame, Record, Shape, Slot, columns_of, shared};
 use super::{Planned, sight};
-use crate::plan::catalog::Relation;
-use crate::plan::expr::{Expr, Volatility};
-use crate::plan::query::{Body, OutputColumn, Query};
-use crate::plan::routine::Returns;
-use crate::plan::types::{Type, output};
-use crate::plan::variables::Variables;
-use crate::plan::{PlanKind, variable_type, walk};
-use crate::sql::plpgsql::{
+use crate::exec::{Exec, Flow, Stop};
+use rowlock_sql_postgres::parse::plpgsql::{
     Block, Declaration, DeclaredAs, Diagnostic, Fragment, Into, Rows, Step, Target,
 };
+use rowlock_sql_postgres::plan::catalog::Relation;
+use rowlock_sql_postgres::plan::expr::{Expr, Volatility};
+use rowlock_sql_postgres::plan::query::{Body, OutputColumn, Query};
+use rowlock_sql_postgres::plan::routine::Returns;
+use rowlock_sql_postgres::plan::types::{Type, output};
+use rowlock_sql_postgres::plan::variables::Variables;
+use rowlock_sql_postgres::plan::{PlanKind, variable_type, walk};
 
 /// How many rows of a loop's query are fetched at once: first, and later.
 const FETCHED: (usize, usize) = (10, 50);

@@ -4,8 +4,8 @@ use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
 use super::DATABASE;
-use crate::prepared::is_seat;
-use crate::session::{Block, SessionState, Waiting};
+use crate::session::state::{Block, SessionState, Waiting};
+use crate::txn::two_phase::is_seat;
 use crate::{Store, Tag, pid};
 
 /// How much of a text is shown, in bytes (`track_activity_query_size`, less the end of the text).

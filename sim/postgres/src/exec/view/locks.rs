@@ -5,7 +5,7 @@ use rowlock_model::schedule::SessionId;
 
 use super::DATABASE;
 use crate::lock::{is_shared, mode_name};
-use crate::prepared::is_seat;
+use crate::txn::two_phase::is_seat;
 use crate::{AdvisoryKey, HeldLock, ReadLock, Store, Tag, pid};
 
 /// The rows, in the server's order as far as it has one.

@@ -16,9 +16,9 @@ use rowlock_model::{Row, Value};
 
 use super::{Exec, Stop};
 use crate::lock::SHARED;
-use crate::plan::catalog::{RelationId, VirtualTable};
-use crate::plan::types::Type;
 use crate::{LockMode, Prepared, RelId, Tag};
+use rowlock_sql_postgres::plan::catalog::{RelationId, VirtualTable};
+use rowlock_sql_postgres::plan::types::Type;
 
 /// Name, number and columns of each view.
 type Definition = (&'static str, u32, &'static [(&'static str, Type)]);

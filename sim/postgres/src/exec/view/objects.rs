@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
 
-use crate::catalog::Schema;
 use crate::exec::{Exec, Stop};
-use crate::plan::catalog::{Table, VirtualTable};
-use crate::plan::qualified::PUBLIC;
-use crate::plan::types::Type;
+use crate::storage::catalog::Schema;
+use rowlock_sql_postgres::plan::catalog::{Table, VirtualTable};
+use rowlock_sql_postgres::plan::qualified::PUBLIC;
+use rowlock_sql_postgres::plan::types::Type;
 
 /// Name and columns of a catalog; those of the information schema with it.
 type Definition = (&'static str, &'static [(&'static str, Type)]);
@@ -253,7 +253,7 @@ fn rows(schema: &Schema, name: &str) -> Vec<Value> {
                 .collect()
         }
         "pg_roles" => {
-            let own = std::iter::once(row([Value::text(crate::role::SUPERUSER)]));
+            let own = std::iter::once(row([Value::text(crate::utility::role::SUPERUSER)]));
             own.chain(schema.roles.keys().map(|name| row([text(name)])))
                 .collect()
         }

@@ -4,8 +4,8 @@ use rowlock_model::{Row, Value};
 
 use super::unpacked;
 use crate::exec::{Exec, Stop};
-use crate::plan::catalog::Relation;
 use crate::{LockMode, LockedRow, errors, pid};
+use rowlock_sql_postgres::plan::catalog::Relation;
 
 impl Exec<'_> {
     /// The rows of `pgrowlocks` for the table of this name.

@@ -9,7 +9,7 @@
 use rowlock_model::schedule::SessionId;
 
 use super::{Phase, Ssi, Sxact, SxactId, top_xid};
-use crate::object::name;
+use crate::storage::object::name;
 use crate::{Store, Xid};
 
 impl Store {

@@ -5,9 +5,9 @@
 //! lock on the relation.
 
 use super::{SxactId, Target};
-use crate::object::name;
-use crate::plan::catalog::Table;
+use crate::storage::object::name;
 use crate::{RelId, Store};
+use rowlock_sql_postgres::plan::catalog::Table;
 
 /// How many row locks on one page are kept as such (`max_pred_locks_per_page`).
 const MOST_ON_PAGE: usize = 2;

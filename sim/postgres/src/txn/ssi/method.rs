@@ -16,10 +16,10 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
 
 use super::{SxactId, Target};
-use crate::object::Key;
-use crate::plan::catalog::IndexMethod;
+use crate::storage::object::Key;
 use crate::{RelId, Store, compare_values};
 use rowlock_engine::hash::hash_text;
+use rowlock_sql_postgres::plan::catalog::IndexMethod;
 
 /// Rows a bucket, on average, before there is one more.
 const ROWS_A_BUCKET: usize = 307;

@@ -30,23 +30,23 @@ mod write;
 use std::hash::Hash;
 
 pub use self::page::Filled;
-pub(super) use self::page::row_size;
+pub(crate) use self::page::row_size;
 use rowlock_model::schedule::SessionId;
 
-use super::object::name;
-use super::prepared::is_seat;
-use super::{Object, RelId, Store, VersionId, Xid};
+use super::two_phase::is_seat;
+use crate::storage::object::name;
+use crate::{Object, RelId, Store, VersionId, Xid};
 use rowlock_engine::world::{Digest, Slot, World};
 
 /// What names a transaction here, also after its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) struct SxactId(u64);
+pub(crate) struct SxactId(u64);
 
-pub(super) use self::method::{Searched, first_buckets};
+pub(crate) use self::method::{Searched, first_buckets};
 
 /// What a SIREAD lock is on. A page is one of a table or the leaf of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) enum Target {
+pub(crate) enum Target {
     /// All of a table or index, also what is not there yet.
     Relation(RelId),
     /// A page of it.
@@ -57,7 +57,7 @@ pub(super) enum Target {
 
 impl Target {
     /// The table or index.
-    pub(super) fn relation(self) -> RelId {
+    pub(crate) fn relation(self) -> RelId {
         match self {
             Target::Relation(rel) | Target::Page(rel, _) | Target::Tuple(rel, _) => rel,
         }
@@ -66,7 +66,7 @@ impl Target {
 
 /// How far a transaction has got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     /// In progress.
     Active,
     /// It has passed the check of its commit, or was prepared with `PREPARE TRANSACTION`.
@@ -80,7 +80,7 @@ pub(super) enum Phase {
 /// Instants are numbers of one sequence that grows with each prepared and each committed
 /// transaction; only their order counts.
 #[derive(Clone, Debug)]
-pub(super) struct Sxact {
+pub(crate) struct Sxact {
     id: SxactId,
     session: SessionId,
     /// The session that began it: another one than `session` if it was prepared.
@@ -198,7 +198,7 @@ impl Ssi {
 
     /// The canonical content: transactions by their place, instants by their order, transaction ids
     /// by what they are compared with.
-    pub(super) fn digest(&self, world: &World<Object>) -> Option<u128> {
+    pub(crate) fn digest(&self, world: &World<Object>) -> Option<u128> {
         if self.xacts.is_empty() {
             return None;
         }
@@ -324,11 +324,11 @@ fn top_xid(world: &World<Object>, session: SessionId) -> Option<Xid> {
 }
 
 /// Where the object is: the third that a store creates.
-pub(super) const SLOT: Slot = Slot(2);
+pub(crate) const SLOT: Slot = Slot(2);
 
 impl Store {
     #[inline]
-    pub(super) fn ssi(&self) -> &Ssi {
+    pub(crate) fn ssi(&self) -> &Ssi {
         match self.world.read(SLOT) {
             Object::Ssi(ssi) => ssi,
             other => other.is_not("what SERIALIZABLE keeps"),
@@ -344,7 +344,7 @@ impl Store {
 
     /// Whether any SERIALIZABLE transaction is in progress (after its snapshot), or kept.
     #[inline]
-    pub(super) fn ssi_in_use(&self) -> bool {
+    pub(crate) fn ssi_in_use(&self) -> bool {
         !self.ssi().xacts.is_empty()
     }
 
@@ -356,7 +356,7 @@ impl Store {
 
     /// Before a fingerprint: what the digest says about row versions and transaction ids may have
     /// changed without it.
-    pub(super) fn ssi_touch(&mut self) {
+    pub(crate) fn ssi_touch(&mut self) {
         if self.ssi_in_use() {
             self.world.touch(SLOT);
         }

@@ -6,7 +6,7 @@
 
 use rowlock_model::{Row, Value};
 
-use crate::object::Key;
+use crate::storage::object::Key;
 use crate::{Heap, Object, RelId, Store, VersionId};
 
 const PAGE: usize = 8192;

@@ -8,7 +8,7 @@ use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
 use super::{Searched, SxactId, Target};
-use crate::object::name;
+use crate::storage::object::name;
 use crate::{Birth, RelId, Run, Snapshot, Store, VersionId, errors};
 
 impl Store {

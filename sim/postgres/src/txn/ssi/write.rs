@@ -4,7 +4,7 @@ use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
 use super::{SxactId, Target};
-use crate::object::name;
+use crate::storage::object::name;
 use crate::{RelId, Store, VersionId, errors};
 
 impl Store {

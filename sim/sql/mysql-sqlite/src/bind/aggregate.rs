@@ -4,10 +4,10 @@ use rowlock_model::{DbError, Dialect, Value};
 
 use super::Lowering;
 use super::rules::{self, Typed};
-use crate::ast::Call;
 use crate::errors;
-use crate::expr::{Aggregate, AggregateKind, Comparison, Expr, Numbers};
-use crate::query::{Kind, SortBy, SortKey, Ty};
+use crate::parse::ast::Call;
+use crate::plan::expr::{Aggregate, AggregateKind, Comparison, Expr, Numbers};
+use crate::plan::query::{Kind, SortBy, SortKey, Ty};
 
 impl Lowering<'_> {
     pub(super) fn aggregate_call(
@@ -156,7 +156,7 @@ impl Lowering<'_> {
     }
 
     /// A sort key over an expression of the present level.
-    pub(super) fn order_key(&mut self, key: &crate::ast::Order) -> Result<SortKey, DbError> {
+    pub(super) fn order_key(&mut self, key: &crate::parse::ast::Order) -> Result<SortKey, DbError> {
         let mut typed = self.expr(&key.expr)?;
         if !typed.ty.in_order_of_text() {
             typed = self.enum_place(typed);
@@ -167,7 +167,11 @@ impl Lowering<'_> {
 }
 
 /// A sort key with its directions.
-pub(super) fn sort_key(by: SortBy, comparison: Comparison, key: &crate::ast::Order) -> SortKey {
+pub(super) fn sort_key(
+    by: SortBy,
+    comparison: Comparison,
+    key: &crate::parse::ast::Order,
+) -> SortKey {
     SortKey {
         by,
         comparison,

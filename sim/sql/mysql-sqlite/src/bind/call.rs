@@ -5,11 +5,11 @@ use rowlock_model::{DbError, Dialect};
 use super::Lowering;
 use super::aggregate::aggregate_kind;
 use super::rules::{self, Typed};
-use crate::ast::{Call, Node};
 use crate::errors;
-use crate::expr::{AggregateKind, Expr, HostFunction};
-use crate::function::Function;
-use crate::query::Kind;
+use crate::functions::Function;
+use crate::parse::ast::{Call, Node};
+use crate::plan::expr::{AggregateKind, Expr, HostFunction};
+use crate::plan::query::Kind;
 use crate::types::DeclaredType;
 
 impl Lowering<'_> {
@@ -64,7 +64,7 @@ impl Lowering<'_> {
     fn host_call(&mut self, call: &Call, name: &str, at: usize) -> Result<Option<Typed>, DbError> {
         use HostFunction as H;
         let fsp = match call.args.first().map(|arg| &arg.kind) {
-            Some(crate::ast::NodeKind::Integer(text)) => text.parse().unwrap_or(0),
+            Some(crate::parse::ast::NodeKind::Integer(text)) => text.parse().unwrap_or(0),
             _ => 0,
         };
         let count = call.args.len();

@@ -4,10 +4,10 @@ use rowlock_model::{DbError, Dialect};
 
 use super::Lowering;
 use super::rules::{self, Typed};
-use crate::ast::{self, Node, TypeName};
 use crate::errors;
-use crate::expr::{CastTarget, Expr};
-use crate::query::Kind;
+use crate::parse::ast::{self, Node, TypeName};
+use crate::plan::expr::{CastTarget, Expr};
+use crate::plan::query::Kind;
 use crate::types::{Affinity, Collation, DeclaredType};
 
 impl Lowering<'_> {

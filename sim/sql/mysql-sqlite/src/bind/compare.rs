@@ -4,13 +4,13 @@ use rowlock_model::{DbError, Dialect, Value};
 
 use super::rules::{self, Typed};
 use super::{Clause, Lowering};
-use crate::ast::{self, Node, NodeKind};
 use crate::errors;
-use crate::expr::{Compare, Comparison, Expr};
-use crate::query::{Kind, SubPlan, Ty, Wanted};
-use crate::temporal;
+use crate::functions::temporal;
+use crate::parse::ast::{self, Node, NodeKind};
+use crate::plan::expr::{Compare, Comparison, Expr};
+use crate::plan::query::{Kind, SubPlan, Ty, Wanted};
+use crate::plan::walk;
 use crate::types::Affinity;
-use crate::walk;
 
 impl Lowering<'_> {
     pub(super) fn comparison(&self, left: &Typed, right: &Typed) -> Comparison {

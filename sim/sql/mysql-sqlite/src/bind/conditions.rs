@@ -1,11 +1,11 @@
 //! What may become bounds of an index, and which columns an entry is read for.
 
-use crate::expr::{Compare, Comparison, Expr, Match};
-use crate::query::{
+use crate::plan::expr::{Compare, Comparison, Expr, Match};
+use crate::plan::query::{
     ArmCondition, Body, Conjunct, From, Join, KeyCondition, KeyOp, Query, RangeKind, Source,
     SubPlan, Wanted,
 };
-use crate::walk;
+use crate::plan::walk;
 
 /// Fills in the conditions of every entry of a source.
 pub(super) fn fill(source: &mut Source) {
@@ -42,7 +42,7 @@ pub(super) fn used_columns(query: &mut Query) {
         }
         true
     });
-    if let crate::query::Body::Select(select) = &mut query.body {
+    if let crate::plan::query::Body::Select(select) = &mut query.body {
         note(&mut select.source, &used);
     }
 }

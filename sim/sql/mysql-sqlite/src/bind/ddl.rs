@@ -6,9 +6,9 @@ use rowlock_model::DbError;
 
 use super::table::name_indexes;
 use super::{Lowered, Lowering};
-use crate::ast::{self, AlterAction, IndexDef, Statement};
 use crate::catalog::{ConflictAction, Table, View};
 use crate::errors;
+use crate::parse::ast::{self, AlterAction, IndexDef, Statement};
 use crate::plan::{Alter, Ddl, PlanKind, Redefinition, TableUse};
 
 impl Lowering<'_> {

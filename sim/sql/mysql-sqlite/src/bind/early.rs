@@ -7,9 +7,9 @@
 use rowlock_model::Dialect;
 
 use super::{Lowering, rules};
-use crate::expr::{Expr, HostFunction};
-use crate::query::{Body, Conjunct, OutputColumn, Query, Source, SubPlan, Wanted};
-use crate::walk;
+use crate::plan::expr::{Expr, HostFunction};
+use crate::plan::query::{Body, Conjunct, OutputColumn, Query, Source, SubPlan, Wanted};
+use crate::plan::walk;
 
 impl Lowering<'_> {
     /// Puts such conditions of a query into sub-selects that are run first, once.

@@ -3,11 +3,11 @@
 
 use super::conditions::entries_of;
 use crate::catalog::Index;
-use crate::expr::Expr;
-use crate::query::{
+use crate::plan::expr::Expr;
+use crate::plan::query::{
     Body, Conjunct, From, Join, KeyCondition, KeyOp, Query, RangeEntry, RangeKind, Source,
 };
-use crate::walk;
+use crate::plan::walk;
 
 /// Leaves out of a query what it does not need.
 pub(super) fn of_query(query: &mut Query) {

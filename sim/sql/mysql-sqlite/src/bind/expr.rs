@@ -4,11 +4,11 @@ use rowlock_model::{DbError, Dialect, Value};
 
 use super::Lowering;
 use super::rules::{self, Typed};
-use crate::ast::{Node, NodeKind};
 use crate::errors;
-use crate::expr::{Binary, Compare, Expr, HostFunction, Match, Numbers, Unary};
-use crate::function::Function;
-use crate::query::{Kind, Ty, Wanted};
+use crate::functions::Function;
+use crate::parse::ast::{Node, NodeKind};
+use crate::plan::expr::{Binary, Compare, Expr, HostFunction, Match, Numbers, Unary};
+use crate::plan::query::{Kind, Ty, Wanted};
 use crate::types::{Collation, DeclaredType};
 use crate::value::as_decimal;
 
@@ -228,7 +228,7 @@ impl Lowering<'_> {
                 }
                 let args = vec![unit, from.expr, to.expr];
                 let call = Expr::Call {
-                    function: crate::function::Function::TimestampDiff,
+                    function: crate::functions::Function::TimestampDiff,
                     args,
                 };
                 Ok(self.plain(call, Kind::Int, at))

@@ -7,18 +7,18 @@ use rowlock_model::{DbError, Dialect};
 use super::names::Level;
 use super::rules::{self, Typed};
 use super::{Clause, Lowering, VisibleCte};
-use crate::ast::{self, Hint, Ident, JoinKind, TableName, TableRef};
 use crate::catalog::{Relation, Table, View};
 use crate::errors;
-use crate::expr::{Compare, Expr};
+use crate::functions::table_function::TableFunction;
+use crate::parse::ast::{self, Hint, Ident, JoinKind, TableName, TableRef};
 use crate::plan::TableUse;
-use crate::query::{
+use crate::plan::expr::{Compare, Expr};
+use crate::plan::query::{
     Body, Conjunct, Cte, CteBody, From, HintKind, IndexHint, Join, OutputColumn, Query, RangeEntry,
     RangeKind,
 };
-use crate::table_function::TableFunction;
+use crate::plan::walk;
 use crate::types::{Affinity, Collation, DeclaredType};
-use crate::walk;
 
 impl Lowering<'_> {
     /// All items of a `FROM`, joined.

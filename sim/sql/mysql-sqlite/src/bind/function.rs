@@ -5,13 +5,13 @@ use rowlock_model::{DbError, Dialect, Value};
 use super::Lowering;
 use super::call::julian_now;
 use super::rules::{self, Typed};
-use crate::ast::Call;
 use crate::errors;
-use crate::expr::{Binary, CastTarget, Compare, Expr};
-use crate::function::Function;
-use crate::json;
-use crate::query::{Kind, Ty};
-use crate::temporal;
+use crate::functions::Function;
+use crate::functions::json;
+use crate::functions::temporal;
+use crate::parse::ast::Call;
+use crate::plan::expr::{Binary, CastTarget, Compare, Expr};
+use crate::plan::query::{Kind, Ty};
 use crate::types::DeclaredType;
 
 /// A function, its least and most arguments, and the type of its value.

@@ -4,9 +4,9 @@ use rowlock_model::{DbError, Dialect};
 
 use super::Lowering;
 use crate::errors;
-use crate::expr::{Aggregate, AggregateKind, Comparison, Expr, Numbers};
-use crate::query::{RangeKind, Representative, Source};
-use crate::walk;
+use crate::plan::expr::{Aggregate, AggregateKind, Comparison, Expr, Numbers};
+use crate::plan::query::{RangeKind, Representative, Source};
+use crate::plan::walk;
 
 /// What is rewritten from rows to groups.
 pub(super) struct Regroup<'a> {
@@ -143,7 +143,7 @@ impl Lowering<'_> {
     /// What `WITH ROLLUP` does not go with.
     pub(super) fn check_rollup(
         &self,
-        select: &crate::ast::Select,
+        select: &crate::parse::ast::Select,
         (is_sorted, has_windows): (bool, bool),
         regroup: &Regroup<'_>,
     ) -> Result<(), DbError> {

@@ -8,12 +8,12 @@ use super::expr::literal_for;
 use super::names::Level;
 use super::write::Target;
 use super::{Clause, Lowered, Lowering};
-use crate::ast::{self, Ident, Node, NodeKind};
 use crate::catalog::{KeyPart, Table};
 use crate::errors;
-use crate::expr::Expr;
+use crate::parse::ast::{self, Ident, Node, NodeKind};
+use crate::plan::expr::Expr;
+use crate::plan::query::OutputColumn;
 use crate::plan::{Insert, InsertSource, PlanKind, TableUse, Upsert, UpsertTarget};
-use crate::query::OutputColumn;
 
 impl Lowering<'_> {
     pub(super) fn insert(&mut self, insert: &ast::Insert) -> Result<Lowered, DbError> {
@@ -151,7 +151,7 @@ impl Lowering<'_> {
         insert: &ast::Insert,
         table: &Table,
         width: usize,
-        own: &crate::query::RangeEntry,
+        own: &crate::plan::query::RangeEntry,
     ) -> Result<InsertSource, DbError> {
         // MySQL lets values read columns of the row that were assigned before.
         if !self.is_sqlite() {

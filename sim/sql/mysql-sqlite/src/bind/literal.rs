@@ -7,10 +7,10 @@ use rust_decimal::Decimal;
 
 use super::Lowering;
 use super::rules::{self, Typed};
-use crate::ast;
 use crate::errors;
-use crate::expr::Expr;
-use crate::query::Kind;
+use crate::parse::ast;
+use crate::plan::expr::Expr;
+use crate::plan::query::Kind;
 
 impl Lowering<'_> {
     pub(super) fn integer(&self, text: &str, at: usize) -> Result<Typed, DbError> {
@@ -58,7 +58,7 @@ impl Lowering<'_> {
     }
 
     pub(super) fn temporal(&self, word: &str, text: &str, at: usize) -> Result<Typed, DbError> {
-        use crate::temporal;
+        use crate::functions::temporal;
         let (value, kind) = match word {
             "DATE" => (temporal::parse_date(text).map(Value::Date), Kind::Date),
             "TIME" => (temporal::parse_time(text).map(Value::Time), Kind::Time(6)),

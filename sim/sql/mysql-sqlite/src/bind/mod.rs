@@ -27,14 +27,14 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, Value};
 
-use super::ast;
-use super::catalog::{Catalog, Table};
-use super::errors;
-use super::expr::Expr;
-use super::parse::Parsed;
-use super::plan::{Plan, PlanKind, TableUse};
-use super::program::{Program, Scope};
-use super::query::{Cte, CteId, Kind, OutputColumn, SubPlan, SubPlanId};
+use crate::catalog::{Catalog, Table};
+use crate::errors;
+use crate::parse::Parsed;
+use crate::parse::ast;
+use crate::plan::expr::Expr;
+use crate::plan::program::{Program, Scope};
+use crate::plan::query::{Cte, CteId, Kind, OutputColumn, SubPlan, SubPlanId};
+use crate::plan::{Plan, PlanKind, TableUse};
 pub use conditions::{at_entry, entries_of, may_be_absent};
 use names::Level;
 

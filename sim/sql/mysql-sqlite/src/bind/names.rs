@@ -6,12 +6,12 @@ use rowlock_model::{DbError, Value};
 
 use super::Lowering;
 use super::rules::{self, Typed};
-use crate::ast::{Ident, Over, TableName};
 use crate::catalog::{Relation, Table};
 use crate::errors;
-use crate::expr::{Aggregate, Expr, Window};
-use crate::query::{Kind, RangeEntry, RangeKind};
-use crate::trigger::{Side, parameter};
+use crate::parse::ast::{Ident, Over, TableName};
+use crate::plan::expr::{Aggregate, Expr, Window};
+use crate::plan::query::{Kind, RangeEntry, RangeKind};
+use crate::plan::trigger::{Side, parameter};
 use crate::types::{Affinity, DeclaredType};
 
 /// Whether a table of the server has a column that is not modelled.

@@ -6,13 +6,13 @@ use rowlock_model::DbError;
 
 use super::Lowering;
 use super::rules::{self, Typed};
-use crate::ast::{Call, Ident};
 use crate::catalog::{Column, Relation, Table};
 use crate::errors;
-use crate::expr::Expr;
+use crate::parse::ast::{Call, Ident};
 use crate::parse::trigger_row;
 use crate::plan::Ddl;
-use crate::program::{Code, Instruction, On, Program, ProgramKind};
+use crate::plan::expr::Expr;
+use crate::plan::program::{Code, Instruction, On, Program, ProgramKind};
 use crate::types::Collation;
 
 impl Lowering<'_> {
@@ -76,8 +76,8 @@ impl Lowering<'_> {
         for (row, column) in &on.columns {
             if table.column(&column.name).is_none() {
                 let row = match row {
-                    crate::program::TriggerRow::Old => "OLD",
-                    crate::program::TriggerRow::New => "NEW",
+                    crate::plan::program::TriggerRow::Old => "OLD",
+                    crate::plan::program::TriggerRow::New => "NEW",
                 };
                 let message = format!("Unknown column '{}' in '{row}'", column.name);
                 return Err(errors::mysql(1054, "42S22", message).at(column.at));

@@ -10,10 +10,10 @@ use super::eliminate;
 use super::names::Level;
 use super::rules::{self};
 use super::{Clause, Lowering, VisibleCte};
-use crate::ast::{self, Node, NodeKind};
 use crate::errors;
-use crate::expr::Expr;
-use crate::query::{Body, Cte, CteBody, OutputColumn, Query, SortBy, SortKey};
+use crate::parse::ast::{self, Node, NodeKind};
+use crate::plan::expr::Expr;
+use crate::plan::query::{Body, Cte, CteBody, OutputColumn, Query, SortBy, SortKey};
 
 impl Lowering<'_> {
     /// A query; opens a level.
@@ -95,7 +95,7 @@ impl Lowering<'_> {
             let reads_itself = recursive && mentions(&cte.query, &cte.name.name);
             let (body, columns) = match &cte.query.body {
                 ast::Body::Set {
-                    op: crate::query::SetOp::Union,
+                    op: crate::plan::query::SetOp::Union,
                     all,
                     left,
                     right,
@@ -178,7 +178,7 @@ impl Lowering<'_> {
 
     fn set_operation(
         &mut self,
-        op: crate::query::SetOp,
+        op: crate::plan::query::SetOp,
         all: bool,
         left: Query,
         right: Query,
@@ -186,10 +186,10 @@ impl Lowering<'_> {
     ) -> Result<Query, DbError> {
         if left.columns.len() != right.columns.len() {
             let word = match op {
-                crate::query::SetOp::Union if all => "UNION ALL",
-                crate::query::SetOp::Union => "UNION",
-                crate::query::SetOp::Intersect => "INTERSECT",
-                crate::query::SetOp::Except => "EXCEPT",
+                crate::plan::query::SetOp::Union if all => "UNION ALL",
+                crate::plan::query::SetOp::Union => "UNION",
+                crate::plan::query::SetOp::Intersect => "INTERSECT",
+                crate::plan::query::SetOp::Except => "EXCEPT",
             };
             return Err(errors::either(
                 self.dialect,
@@ -248,7 +248,7 @@ impl Lowering<'_> {
         };
         let sort = self.sort_by_columns(&query.order, &columns)?;
         let body = Body::Set {
-            op: crate::query::SetOp::Union,
+            op: crate::plan::query::SetOp::Union,
             all: true,
             by,
             left: Box::new(inner),

@@ -2,8 +2,8 @@
 
 use rowlock_model::{Dialect, Value};
 
-use crate::expr::{Binary, Comparison, Expr, IntervalUnit, Numbers};
-use crate::query::{Kind, Ty, Width};
+use crate::plan::expr::{Binary, Comparison, Expr, IntervalUnit, Numbers};
+use crate::plan::query::{Kind, Ty, Width};
 use crate::types::{Affinity, Collation, DeclaredType};
 
 /// An expression with what is known of it.

@@ -11,16 +11,16 @@ use super::group::Regroup;
 use super::query::plain_query;
 use super::rules::{self, Typed};
 use super::{Clause, Lowering};
-use crate::ast::{self, Item, Node, NodeKind};
-use crate::chosen::Chosen;
 use crate::errors;
-use crate::expr::{Expr, Unary, WindowKind};
+use crate::parse::ast::{self, Item, Node, NodeKind};
 use crate::plan::TableUse;
-use crate::query::{
+use crate::plan::cache::Chosen;
+use crate::plan::expr::{Expr, Unary, WindowKind};
+use crate::plan::query::{
     Body, Conjunct, Grouping, KeyCondition, KeyOp, OutputColumn, Query, RangeKind, Select, SortBy,
     SortKey, Source, Strength,
 };
-use crate::walk;
+use crate::plan::walk;
 
 impl Lowering<'_> {
     pub(super) fn select(
@@ -374,7 +374,7 @@ impl Lowering<'_> {
         &mut self,
         select: &ast::Select,
         items: &[Typed],
-    ) -> Result<Vec<(Expr, crate::expr::Comparison)>, DbError> {
+    ) -> Result<Vec<(Expr, crate::plan::expr::Comparison)>, DbError> {
         let mut keys = Vec::new();
         for node in &select.group {
             let typed = match &node.kind {
@@ -466,9 +466,9 @@ impl Lowering<'_> {
 
 /// The pieces of a select before grouping is resolved.
 struct SelectParts {
-    from: Option<crate::query::From>,
+    from: Option<crate::plan::query::From>,
     filter: Vec<Conjunct>,
-    keys: Vec<(Expr, crate::expr::Comparison)>,
+    keys: Vec<(Expr, crate::plan::expr::Comparison)>,
     having: Option<Typed>,
     targets: Vec<Typed>,
 }

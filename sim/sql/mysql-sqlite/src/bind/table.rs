@@ -7,15 +7,15 @@ use rowlock_model::{DbError, Dialect};
 use super::Lowering;
 use super::expr::literal_for;
 use super::names::Level;
-use crate::ast::{
-    self, ColumnDef, ColumnOption, Constraint, IndexDef, IndexedColumn, Node, Reference2,
-};
 use crate::catalog::{
     Check, Column, ConflictAction, ForeignKey, Index, IndexKey, KeyPart, Relation, Table,
 };
 use crate::errors;
-use crate::expr::Expr;
+use crate::parse::ast::{
+    self, ColumnDef, ColumnOption, Constraint, IndexDef, IndexedColumn, Node, Reference2,
+};
 use crate::plan::Ddl;
+use crate::plan::expr::Expr;
 use crate::types::{Affinity, Collation, DeclaredType};
 
 impl Lowering<'_> {
@@ -111,7 +111,7 @@ impl Lowering<'_> {
         Ok(created(table, create, rows, text))
     }
 
-    fn column_of_query(&self, column: &crate::query::OutputColumn) -> Column {
+    fn column_of_query(&self, column: &crate::plan::query::OutputColumn) -> Column {
         let ty = match (&column.ty.declared, self.is_sqlite()) {
             (Some(declared), _) => declared.clone(),
             (None, true) => DeclaredType::Sqlite {
@@ -299,7 +299,7 @@ impl Lowering<'_> {
     fn generated(&mut self, table: &Table, def: &ColumnDef, node: &Node) -> Result<Expr, DbError> {
         let mut expr = self.steady_expr(table, node, "generated columns")?;
         let mut reads_rowid = false;
-        crate::walk::expr(&mut expr, 0, &mut |part, _| {
+        crate::plan::walk::expr(&mut expr, 0, &mut |part, _| {
             reads_rowid |= match part {
                 Expr::Rowid { .. } => true,
                 Expr::Column { column, .. } => table.rowid_alias == Some(*column as usize),
@@ -322,7 +322,7 @@ impl Lowering<'_> {
         place: &str,
     ) -> Result<Expr, DbError> {
         let expr = self.row_expr(table, node)?;
-        if crate::walk::draws(&expr) {
+        if crate::plan::walk::draws(&expr) {
             let message = format!("non-deterministic functions prohibited in {place}");
             return Err(errors::sqlite(1, message).at(node.at));
         }
@@ -743,7 +743,7 @@ impl Lowering<'_> {
 pub(super) fn created(
     table: Table,
     create: &ast::CreateTable,
-    rows: Option<Box<crate::query::Query>>,
+    rows: Option<Box<crate::plan::query::Query>>,
     text: Arc<str>,
 ) -> Ddl {
     Ddl::CreateTable {
@@ -755,8 +755,8 @@ pub(super) fn created(
 }
 
 /// The stored column that a column of a query is, if it is one as it stands.
-fn source_of(query: &crate::query::Query, at: usize) -> Option<&Column> {
-    use crate::query::{Body, RangeKind};
+fn source_of(query: &crate::plan::query::Query, at: usize) -> Option<&Column> {
+    use crate::plan::query::{Body, RangeKind};
     let Body::Select(select) = &query.body else {
         return None;
     };
@@ -816,8 +816,8 @@ fn name_checks(table: &mut Table, dialect: Dialect) {
 }
 
 /// The type of a column that a query makes on MySQL.
-fn declared_of_kind(ty: &crate::query::Ty) -> DeclaredType {
-    use crate::query::Kind as K;
+fn declared_of_kind(ty: &crate::plan::query::Ty) -> DeclaredType {
+    use crate::plan::query::Kind as K;
     // What is short enough is an INT.
     let bytes = if (1..10).contains(&ty.width.chars) {
         4

@@ -5,10 +5,10 @@ use rowlock_model::{DbError, Dialect};
 use super::aggregate::aggregate_kind;
 use super::rules::{self, Typed};
 use super::{Clause, Lowering};
-use crate::ast::{Call, Ident, NodeKind, Over};
 use crate::errors;
-use crate::expr::{AggregateKind, Expr, FrameBound, Window, WindowFrame, WindowKind};
-use crate::query::Kind;
+use crate::parse::ast::{Call, Ident, NodeKind, Over};
+use crate::plan::expr::{AggregateKind, Expr, FrameBound, Window, WindowFrame, WindowKind};
+use crate::plan::query::Kind;
 
 /// How a window without a name is called.
 const UNNAMED: &str = "<unnamed window>";
@@ -117,7 +117,7 @@ impl Lowering<'_> {
         call: &Call,
         name: &str,
         at: usize,
-    ) -> Result<(WindowKind, Vec<Expr>, crate::query::Ty), DbError> {
+    ) -> Result<(WindowKind, Vec<Expr>, crate::plan::query::Ty), DbError> {
         let number = match self.dialect {
             Dialect::MySql => Kind::Unsigned,
             _ => Kind::Int,

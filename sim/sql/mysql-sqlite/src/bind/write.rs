@@ -7,14 +7,14 @@ use rowlock_model::{DbError, Dialect};
 use super::expr::literal_for;
 use super::names::Level;
 use super::{Clause, Lowered, Lowering, conditions, eliminate};
-use crate::ast::{self, Ident, Item, Node, NodeKind, TableRef};
 use crate::catalog::Table;
-use crate::chosen::Chosen;
 use crate::errors;
-use crate::expr::Expr;
+use crate::parse::ast::{self, Ident, Item, Node, NodeKind, TableRef};
+use crate::plan::cache::Chosen;
+use crate::plan::expr::Expr;
+use crate::plan::query::{Body, OutputColumn, Query, RangeKind, SortKey, Source};
+use crate::plan::walk;
 use crate::plan::{Assignment, Delete, PlanKind, TableUse, Update};
-use crate::query::{Body, OutputColumn, Query, RangeKind, SortKey, Source};
-use crate::walk;
 
 /// Which column of a table a name in an `INSERT` or `SET` list is.
 pub(super) enum Target {
@@ -141,7 +141,7 @@ impl Lowering<'_> {
     pub(super) fn filter(
         &mut self,
         filter: Option<&Node>,
-    ) -> Result<Vec<crate::query::Conjunct>, DbError> {
+    ) -> Result<Vec<crate::plan::query::Conjunct>, DbError> {
         match filter {
             Some(filter) => {
                 self.level().no_aggregates = true;
@@ -287,8 +287,8 @@ impl Lowering<'_> {
     /// The source of a write: conditions found, targets noted.
     fn write_source(
         &mut self,
-        from: Option<crate::query::From>,
-        filter: Vec<crate::query::Conjunct>,
+        from: Option<crate::plan::query::From>,
+        filter: Vec<crate::plan::query::Conjunct>,
         targets: &[usize],
         used: &[(usize, u32)],
     ) -> Result<Source, DbError> {

@@ -7,13 +7,13 @@ use rowlock_model::{DbError, Dialect, Value};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
 
-use super::catalog::Column;
-use super::errors;
-use super::json;
 use super::storage::Stop;
-use super::temporal;
-use super::types::DeclaredType;
-use super::value::{
+use crate::catalog::Column;
+use crate::errors;
+use crate::functions::json;
+use crate::functions::temporal;
+use crate::types::DeclaredType;
+use crate::value::{
     apply_affinity, as_datetime, as_decimal, as_float, mysql_text, number_of_text, round_decimal,
 };
 
@@ -69,7 +69,7 @@ pub fn store(
 }
 
 /// The value of `CAST(value AS type)`: what cannot be converted is NULL or the nearest value.
-pub(super) fn convert(
+pub(crate) fn convert(
     declared: &DeclaredType,
     value: Value,
     dialect: Dialect,

@@ -11,11 +11,11 @@ use super::Executor;
 use super::join::Ask;
 use super::select::compare_key;
 use crate::catalog::Table;
-use crate::eval::{Env, Frame, Tuple, eval, test};
-use crate::expr::{Expr, HostFunction};
-use crate::query::{SortBy, SortKey, SubPlan, SubPlanId};
-use crate::storage::{Host, Stop, Storage, StoredRow};
-use crate::walk;
+use crate::exec::eval::{Env, Frame, Tuple, eval, test};
+use crate::exec::storage::{Host, Stop, Storage, StoredRow};
+use crate::plan::expr::{Expr, HostFunction};
+use crate::plan::query::{SortBy, SortKey, SubPlan, SubPlanId};
+use crate::plan::walk;
 
 /// An expression in which all but the row of the scan is replaced by its value, as far as it has one.
 #[derive(Debug)]

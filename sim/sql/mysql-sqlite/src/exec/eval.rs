@@ -5,15 +5,15 @@ use std::rc::Rc;
 
 use rowlock_model::{DbError, Dialect, Row, Value};
 
-use super::arithmetic::{binary, cast, date_add, unary};
-use super::collate;
-use super::errors;
-use super::expr::{Compare, Comparison, Expr, Match};
-use super::function;
-use super::query::{Cte, SubPlan};
 use super::storage::{Host, Stop};
-use super::types::{Affinity, Collation};
-use super::value::{apply_affinity, compare, mysql_text, sqlite_text, truth};
+use crate::collate;
+use crate::errors;
+use crate::functions;
+use crate::functions::arithmetic::{binary, cast, date_add, unary};
+use crate::plan::expr::{Compare, Comparison, Expr, Match};
+use crate::plan::query::{Cte, SubPlan};
+use crate::types::{Affinity, Collation};
+use crate::value::{apply_affinity, compare, mysql_text, sqlite_text, truth};
 
 /// A row as expressions see it.
 #[derive(Clone, Debug, PartialEq)]
@@ -274,7 +274,7 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
             for arg in args {
                 values.push(eval(arg, frame, env)?);
             }
-            function::call(*function, &values, env.dialect())
+            functions::call(*function, &values, env.dialect())
         }
         Expr::Host { function, args } => {
             let mut values = Vec::with_capacity(args.len());

@@ -8,10 +8,10 @@ use rust_decimal::Decimal;
 use super::Executor;
 use super::join::Ask;
 use super::select::compare_key;
-use crate::eval::{Frame, eval, test};
-use crate::expr::{Aggregate, AggregateKind, Numbers};
-use crate::query::{Grouping, Representative, SortBy};
-use crate::storage::{Choice, Stop, Storage};
+use crate::exec::eval::{Frame, eval, test};
+use crate::exec::storage::{Choice, Stop, Storage};
+use crate::plan::expr::{Aggregate, AggregateKind, Numbers};
+use crate::plan::query::{Grouping, Representative, SortBy};
 use crate::value::{
     as_decimal, as_float, compare, mysql_text, number_of_text, round_decimal, sqlite_text,
 };

@@ -7,12 +7,12 @@ use super::write::Change;
 use super::{Executor, Outcome};
 use crate::catalog::ConflictAction;
 use crate::errors;
-use crate::eval::{Frame, Tuple, eval};
-use crate::expr::Expr;
+use crate::exec::eval::{Frame, Tuple, eval};
+use crate::exec::storage::{Inserted, NewRow, Stop, Storage, StoredRow};
+use crate::plan::expr::Expr;
+use crate::plan::program::{Event, Firing};
+use crate::plan::query::Cte;
 use crate::plan::{Assignment, Insert, InsertSource, Upsert};
-use crate::program::{Event, Firing};
-use crate::query::Cte;
-use crate::storage::{Inserted, NewRow, Stop, Storage, StoredRow};
 use crate::types::DeclaredType;
 use crate::value::truth;
 

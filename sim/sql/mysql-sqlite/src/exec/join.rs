@@ -6,10 +6,10 @@ use std::sync::Arc;
 use rowlock_model::{Row, Value};
 
 use super::Executor;
-use crate::eval::{Frame, Tuple, eval, test};
-use crate::expr::Expr;
-use crate::query::{Cte, From, Join, RangeKind, SortKey, Source, Wanted};
-use crate::storage::{Choice, Purpose, Scan, SourcePlan, Stop, Storage, StoredRow};
+use crate::exec::eval::{Frame, Tuple, eval, test};
+use crate::exec::storage::{Choice, Purpose, Scan, SourcePlan, Stop, Storage, StoredRow};
+use crate::plan::expr::Expr;
+use crate::plan::query::{Cte, From, Join, RangeKind, SortKey, Source, Wanted};
 
 /// The current row of every entry.
 #[derive(Clone, Debug)]
@@ -213,7 +213,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             bounds.push(match &condition.subselect {
                 Some(plan) => {
                     debug_assert_eq!(plan.wanted, Wanted::Rows);
-                    let rows = crate::eval::Env::subquery(self, plan, &frame)?;
+                    let rows = crate::exec::eval::Env::subquery(self, plan, &frame)?;
                     rows.iter().map(|row| row[0].clone()).collect()
                 }
                 None => self.values(&condition.operands, &frame)?,
@@ -393,7 +393,7 @@ fn plan_steps<'p>(
             }
             let end = steps.len();
             steps.push(Step::OuterEnd(nest, Vec::new()));
-            let entries = crate::lower::entries_of(right);
+            let entries = crate::bind::entries_of(right);
             steps[begin] = Step::OuterBegin(nest, end, entries);
         }
         From::Join { .. } => {

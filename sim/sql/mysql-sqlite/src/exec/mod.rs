@@ -4,13 +4,16 @@
 //! operations are computed on what the loops give (`select`); writes change row by row
 //! (`write`).
 
+pub mod assign;
 mod condition;
+pub mod eval;
 mod filesort;
 mod group;
 mod insert;
 mod join;
 mod select;
 mod semijoin;
+pub mod storage;
 mod window;
 mod write;
 
@@ -19,11 +22,11 @@ use std::rc::Rc;
 use rowlock_model::{DbError, Dialect, Row, Value};
 use rustc_hash::FxHashMap;
 
-use super::eval::{Env, Frame, eval};
-use super::expr::{Expr, HostFunction};
-use super::plan::{Plan, PlanKind};
-use super::query::{Cte, CteBody, CteId, Query, SubPlan, SubPlanId, Wanted};
-use super::storage::{Around, Host, Stop, Storage};
+use crate::plan::expr::{Expr, HostFunction};
+use crate::plan::query::{Cte, CteBody, CteId, Query, SubPlan, SubPlanId, Wanted};
+use crate::plan::{Plan, PlanKind};
+use eval::{Env, Frame, eval};
+use storage::{Around, Host, Stop, Storage};
 
 /// What a statement answered, before it is put into a reply.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -137,7 +140,7 @@ impl<'e, S: Storage> Executor<'e, S> {
     ///
     /// # Errors
     /// As [`value`](Self::value).
-    pub fn value_of_row(&mut self, expr: &Expr, row: super::eval::Tuple) -> Result<Value, Stop> {
+    pub fn value_of_row(&mut self, expr: &Expr, row: eval::Tuple) -> Result<Value, Stop> {
         let rows = [Some(row)];
         eval(expr, &Frame::of_rows(&rows, None), self)
     }
@@ -186,7 +189,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             if round > ROUNDS_MAX && self.dialect != Dialect::Sqlite {
                 let message = "Recursive query aborted after 1001 iterations. Try increasing \
                                @@cte_max_recursion_depth to a larger value.";
-                return Err(super::errors::mysql(3636, "HY000", message).into());
+                return Err(crate::errors::mysql(3636, "HY000", message).into());
             }
             if round > ROUNDS_MAX {
                 return Err(DbError::unsupported("this many rounds of recursion", None).into());

@@ -9,10 +9,10 @@ use super::Executor;
 use super::filesort;
 use super::join::Ask;
 use super::semijoin;
-use crate::eval::{Frame, eval, test};
-use crate::expr::{AggregateKind, Comparison, Expr};
-use crate::query::{Body, KeyOp, Query, RangeKind, Select, SetOp, SortBy, SortKey};
-use crate::storage::{Choice, Purpose, Stop, Storage, Ties};
+use crate::exec::eval::{Frame, eval, test};
+use crate::exec::storage::{Choice, Purpose, Stop, Storage, Ties};
+use crate::plan::expr::{AggregateKind, Comparison, Expr};
+use crate::plan::query::{Body, KeyOp, Query, RangeKind, Select, SetOp, SortBy, SortKey};
 use crate::value::{as_int_rounded, compare};
 
 /// A row of targets: the visible ones, and those that only the order needs.

@@ -2,8 +2,8 @@
 
 use rowlock_model::Dialect;
 
-use crate::expr::Expr;
-use crate::query::{Body, KeyOp, RangeKind, Select, SubPlan};
+use crate::plan::expr::Expr;
+use crate::plan::query::{Body, KeyOp, RangeKind, Select, SubPlan};
 
 /// Whether rows leave a query in no order of an index, because an `EXISTS` or `NOT EXISTS` of its `WHERE`
 /// is a hash join: MySQL makes a semijoin or an antijoin of it, and joins by hash where the inner table

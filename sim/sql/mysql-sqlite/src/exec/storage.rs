@@ -1,4 +1,4 @@
-//! What an engine offers to the executor ([`super::run`]).
+//! What an engine offers to the executor ([`crate::exec`]).
 //!
 //! # PROTOCOL
 //!
@@ -31,19 +31,19 @@
 //! keeps a journal of the answers of a statement (also of [`Host`] calls) can therefore answer the
 //! repeated calls from it and go on live where it stopped.
 //!
-//! [`LIMIT`]: super::query::Query::limit
+//! [`LIMIT`]: crate::plan::query::Query::limit
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
 
-use super::catalog::{ConflictAction, Table, VirtualTable};
-use super::expr::HostFunction;
-use super::plan::{Upsert, UpsertTarget};
-use super::program::Firing;
-use super::query::{LockClause, RangeEntry, SortKey, Source};
-use super::table_function::TableFunction;
+use crate::catalog::{ConflictAction, Table, VirtualTable};
+use crate::functions::table_function::TableFunction;
+use crate::plan::expr::HostFunction;
+use crate::plan::program::Firing;
+use crate::plan::query::{LockClause, RangeEntry, SortKey, Source};
+use crate::plan::{Upsert, UpsertTarget};
 use rowlock_engine::trace::Condition;
 
 /// Why a statement did not go on.
@@ -114,7 +114,7 @@ pub struct SourcePlan<'p> {
     /// condition is constant.
     pub constants: &'p [Vec<Option<Vec<Value>>>],
     /// `ORDER BY`, if the rows are wanted in an order and nothing (grouping, distinct, windows) stands
-    /// between; keys over [`super::query::SortBy::Target`] are resolved to their expressions.
+    /// between; keys over [`crate::plan::query::SortBy::Target`] are resolved to their expressions.
     pub order: &'p [SortKey],
     /// `LIMIT` plus `OFFSET`, if rows beyond are not wanted and nothing but the order stands between.
     pub limit: Option<u64>,
@@ -154,7 +154,7 @@ pub struct Access {
     /// The order needs columns of the clustered key behind those of the index.
     pub behind: bool,
     /// Rows are found through several indexes, each for some arms of the only condition in `conditions`
-    /// ([`KeyCondition::union`](super::query::KeyCondition::union)): the index of each arm. Empty otherwise.
+    /// ([`KeyCondition::union`](crate::plan::query::KeyCondition::union)): the index of each arm. Empty otherwise.
     pub merged: Vec<Option<usize>>,
 }
 
@@ -184,7 +184,7 @@ pub struct Scan<'p> {
     /// How it is reached, as [`Storage::choose`] said.
     pub access: &'p Access,
     /// The values of the operands of each condition in [`Access::conditions`]; a NULL operand of a
-    /// comparison other than [`super::query::KeyOp::Is`] matches nothing.
+    /// comparison other than [`crate::plan::query::KeyOp::Is`] matches nothing.
     pub bounds: Vec<Vec<Value>>,
     /// What happens to its rows.
     pub purpose: Purpose,

@@ -9,10 +9,10 @@ use rust_decimal::Decimal;
 use super::Executor;
 use super::group::Sample;
 use super::select::compare_key;
-use crate::eval::{Frame, Tuple, eval};
-use crate::expr::{FrameBound, Window, WindowFrame, WindowKind};
-use crate::query::{Cte, SortBy, SortKey};
-use crate::storage::{Stop, Storage};
+use crate::exec::eval::{Frame, Tuple, eval};
+use crate::exec::storage::{Stop, Storage};
+use crate::plan::expr::{FrameBound, Window, WindowFrame, WindowKind};
+use crate::plan::query::{Cte, SortBy, SortKey};
 use crate::value::{as_decimal, as_int_rounded, compare};
 
 /// A row that windows are computed for: rows of the source, or the values of a group.

@@ -10,13 +10,13 @@ use super::select::compare_key;
 use super::{Executor, Outcome};
 use crate::catalog::{ConflictAction, Table};
 use crate::errors;
-use crate::eval::{Frame, Tuple, eval};
-use crate::expr::Expr;
+use crate::exec::assign::store;
+use crate::exec::eval::{Frame, Tuple, eval};
+use crate::exec::storage::{NewRow, Purpose, Stop, Storage};
+use crate::plan::expr::Expr;
+use crate::plan::program::{Event, Firing};
+use crate::plan::query::{Cte, RangeKind, SortBy, SortKey};
 use crate::plan::{Assignment, Delete, Update};
-use crate::program::{Event, Firing};
-use crate::query::{Cte, RangeKind, SortBy, SortKey};
-use crate::storage::{NewRow, Purpose, Stop, Storage};
-use crate::store::store;
 use crate::value::{as_int_cut, truth};
 
 impl<'e, S: Storage> Executor<'e, S> {
@@ -91,7 +91,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         let is_wrong = |(column, value): &(&crate::catalog::Column, &Value)| {
             column.is_document
                 && !value.is_null()
-                && !crate::json::is_valid(&crate::value::mysql_text(value))
+                && !crate::functions::json::is_valid(&crate::value::mysql_text(value))
         };
         if let Some((column, _)) = table.columns.iter().zip(&*values).find(is_wrong) {
             let name = format!("{}.{}", table.name, column.name);
@@ -499,7 +499,7 @@ impl<'e, S: Storage> Executor<'e, S> {
     pub(super) fn collected(
         &mut self,
         ask: &Ask<'_>,
-        choice: &crate::storage::Choice,
+        choice: &crate::exec::storage::Choice,
         sort: &[SortKey],
         limit: Option<u64>,
     ) -> Result<Vec<Current<S::RowId>>, Stop> {

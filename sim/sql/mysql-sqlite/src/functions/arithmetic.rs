@@ -5,12 +5,12 @@ use rowlock_model::{DbError, Dialect, Value};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
 
-use super::errors;
-use super::expr::{Binary, CastTarget, IntervalUnit, Numbers, Unary};
-use super::storage::Stop;
 use super::temporal;
-use super::types::Affinity;
-use super::value::{
+use crate::errors;
+use crate::exec::storage::Stop;
+use crate::plan::expr::{Binary, CastTarget, IntervalUnit, Numbers, Unary};
+use crate::types::Affinity;
+use crate::value::{
     apply_affinity, as_datetime, as_decimal, as_float, as_int_cut, as_int_rounded, number_of_text,
     round_decimal, sqlite_text,
 };
@@ -19,7 +19,7 @@ fn out_of_range(what: &str) -> Stop {
     errors::mysql(1690, "22003", format!("{what} value is out of range")).into()
 }
 
-pub(super) fn unary(op: Unary, numbers: Numbers, value: &Value) -> Result<Value, Stop> {
+pub(crate) fn unary(op: Unary, numbers: Numbers, value: &Value) -> Result<Value, Stop> {
     if value.is_null() {
         return Ok(Value::Null);
     }
@@ -76,7 +76,7 @@ fn numeric(value: &Value) -> Value {
     }
 }
 
-pub(super) fn binary(
+pub(crate) fn binary(
     op: Binary,
     numbers: Numbers,
     left: &Value,
@@ -232,7 +232,7 @@ fn doubles(op: Binary, a: f64, b: f64) -> Value {
     Value::Float(result)
 }
 
-pub(super) fn date_add(
+pub(crate) fn date_add(
     date: &Value,
     amount: &Value,
     unit: IntervalUnit,
@@ -305,7 +305,7 @@ pub(super) fn date_add(
     }
 }
 
-pub(super) fn cast(value: Value, to: &CastTarget, dialect: Dialect) -> Result<Value, Stop> {
+pub(crate) fn cast(value: Value, to: &CastTarget, dialect: Dialect) -> Result<Value, Stop> {
     if value.is_null() {
         return Ok(Value::Null);
     }
@@ -319,7 +319,7 @@ pub(super) fn cast(value: Value, to: &CastTarget, dialect: Dialect) -> Result<Va
             Value::Text(_) | Value::Bytes(_) => unsigned_value(as_int_cut(&value) as u64),
             other => unsigned_value(bits(other)),
         }),
-        CastTarget::Declared(declared) => super::store::convert(declared, value, dialect),
+        CastTarget::Declared(declared) => crate::exec::assign::convert(declared, value, dialect),
     }
 }
 

@@ -5,16 +5,16 @@ use base64::engine::Engine as _;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD};
 use rowlock_model::{Dialect, Value};
 
-use super::errors;
-use super::function::{Function, as_bytes};
-use super::storage::Stop;
-use super::value::{as_int_rounded, mysql_text};
+use super::{Function, as_bytes};
+use crate::errors;
+use crate::exec::storage::Stop;
+use crate::value::{as_int_rounded, mysql_text};
 
 /// Calls one of them; no argument is NULL.
 ///
 /// # Errors
 /// What MySQL says of a text that is no `uuid`.
-pub(super) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
+pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
     let text = || mysql_text(&args[0]);
     let swapped = args.get(1).and_then(as_int_rounded).unwrap_or(0) != 0;
     Ok(match function {
@@ -65,7 +65,7 @@ fn bytes(bytes: Vec<u8>) -> Value {
 }
 
 /// The bytes of hexadecimal digits; an odd number of them has a zero in front.
-pub(super) fn unhex(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
     let digit = |c: char| c.to_digit(16).and_then(|d| u8::try_from(d).ok());
     let digits: Option<Vec<u8>> = text.chars().map(digit).collect();
     let mut digits = digits?;
@@ -112,7 +112,7 @@ fn from_base64(text: &str) -> Option<Vec<u8>> {
 }
 
 /// `SUBSTRING_INDEX(x, separator, n)`: what is before the n-th separator, or behind the n-th from the end.
-pub(super) fn before_separator(text: &str, separator: &str, count: i64) -> String {
+pub(crate) fn before_separator(text: &str, separator: &str, count: i64) -> String {
     if separator.is_empty() || count == 0 {
         return String::new();
     }

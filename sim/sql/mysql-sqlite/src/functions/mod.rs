@@ -1,5 +1,14 @@
 //! Pure functions.
 
+pub(crate) mod arithmetic;
+pub(crate) mod encode;
+pub(crate) mod json;
+pub(crate) mod mysql_time;
+pub(crate) mod numeric;
+pub(crate) mod sqlite_time;
+pub mod table_function;
+pub mod temporal;
+
 use std::cmp::Ordering;
 
 use sha2::{Digest, Sha256};
@@ -10,18 +19,14 @@ use rust_decimal::prelude::ToPrimitive;
 
 use rowlock_engine::hash;
 
-use super::errors;
-use super::expr::Comparison;
-use super::json;
-use super::mysql_time;
-use super::numeric::number;
-use super::sqlite_time;
-use super::storage::Stop;
-use super::temporal;
-use super::types::Collation;
-use super::value::{
+use crate::errors;
+use crate::exec::storage::Stop;
+use crate::plan::expr::Comparison;
+use crate::types::Collation;
+use crate::value::{
     as_datetime, as_decimal, as_float, as_int_cut, as_int_rounded, compare, mysql_text, sqlite_text,
 };
+use numeric::number;
 
 /// A pure function: its value depends on its arguments only. NULL if an argument is, except where
 /// said otherwise.
@@ -100,7 +105,7 @@ pub enum Function {
     /// `ELT(n, ..)`.
     Elt,
     /// `TIMESTAMPDIFF(unit, a, b)`; the unit is the first argument, by its number in
-    /// [`super::expr::IntervalUnit`]'s order.
+    /// [`crate::plan::expr::IntervalUnit`]'s order.
     TimestampDiff,
     /// `UNIX_TIMESTAMP(x)`.
     UnixTimestamp,
@@ -531,14 +536,14 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
         Function::Space => Value::text(" ".repeat(count(int(0)))),
         Function::Binary => Value::text(format!("{:b}", int(0))),
         Function::SubstringIndex => {
-            Value::text(super::encode::before_separator(&text(0), &text(1), int(2)))
+            Value::text(encode::before_separator(&text(0), &text(1), int(2)))
         }
         Function::Unhex
         | Function::ToBase64
         | Function::FromBase64
         | Function::UuidToBin
         | Function::BinToUuid
-        | Function::IsUuid => return super::encode::call(function, args),
+        | Function::IsUuid => return encode::call(function, args),
         Function::Time
         | Function::Timestamp
         | Function::LastDay

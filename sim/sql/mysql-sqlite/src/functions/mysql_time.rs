@@ -4,16 +4,16 @@ use rowlock_model::value::civil;
 use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
 
-use super::function::Function;
-use super::storage::Stop;
+use super::Function;
 use super::temporal;
-use super::value::{as_datetime, as_decimal, as_int_cut, mysql_text};
+use crate::exec::storage::Stop;
+use crate::value::{as_datetime, as_decimal, as_int_cut, mysql_text};
 
 /// Calls one of them.
 ///
 /// # Errors
 /// `unsupported` for formats that are not modelled.
-pub(super) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
+pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
     if function == Function::Time || function == Function::Microsecond {
         let micros = match &args[0] {
             Value::Time(micros) => Some(*micros),
@@ -131,7 +131,7 @@ fn format(micros: i64, format: &str) -> Result<Value, Stop> {
 }
 
 /// `TIMESTAMPDIFF(unit, a, b)`.
-pub(super) fn timestamp_diff(args: &[Value]) -> Value {
+pub(crate) fn timestamp_diff(args: &[Value]) -> Value {
     let (Some(a), Some(b)) = (as_datetime(&args[1]), as_datetime(&args[2])) else {
         return Value::Null;
     };
@@ -151,7 +151,7 @@ pub(super) fn timestamp_diff(args: &[Value]) -> Value {
 }
 
 /// A part of a date or time.
-pub(super) fn part(function: Function, args: &[Value]) -> Value {
+pub(crate) fn part(function: Function, args: &[Value]) -> Value {
     let of_day = matches!(
         function,
         Function::Hour | Function::Minute | Function::Second

@@ -6,16 +6,16 @@ use rowlock_model::{Dialect, Value};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
 
-use super::errors;
-use super::function::Function;
-use super::storage::Stop;
-use super::value::{as_decimal, as_float, as_int_rounded, number_of_text, round_decimal};
+use super::Function;
+use crate::errors;
+use crate::exec::storage::Stop;
+use crate::value::{as_decimal, as_float, as_int_rounded, number_of_text, round_decimal};
 
 /// `ABS`, `ROUND`, `TRUNCATE`, `FLOOR`, `CEIL`, `SIGN`.
 ///
 /// # Errors
 /// The absolute value of the smallest integer.
-pub(super) fn number(function: Function, args: &[Value], dialect: Dialect) -> Result<Value, Stop> {
+pub(crate) fn number(function: Function, args: &[Value], dialect: Dialect) -> Result<Value, Stop> {
     let value = &args[0];
     let digits = args.get(1).map_or(0, |d| as_int_rounded(d).unwrap_or(0));
     if dialect == Dialect::Sqlite {

@@ -3,20 +3,20 @@
 use rowlock_model::value::civil;
 use rowlock_model::{DbError, Value};
 
-use super::function::Function;
-use super::storage::Stop;
+use super::Function;
 use super::temporal;
-use super::value::{as_float, number_of_text, sqlite_text};
+use crate::exec::storage::Stop;
+use crate::value::{as_float, number_of_text, sqlite_text};
 
 /// Milliseconds from the beginning of Julian days to 1970-01-01.
 const EPOCH_JULIAN_MS: i64 = 210_866_760_000_000;
 
 /// Calls one of them. A first argument that is an integer beyond all Julian days is the clock, as
-/// [`super::expr::HostFunction::JulianNow`] gives it.
+/// [`crate::plan::expr::HostFunction::JulianNow`] gives it.
 ///
 /// # Errors
 /// `unsupported` for modifiers that are not modelled.
-pub(super) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
+pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
     let place = usize::from(function == Function::SqliteStrftime);
     let Some(ms) = instant(&args[place..])? else {
         return Ok(Value::Null);

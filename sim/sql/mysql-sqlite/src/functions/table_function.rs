@@ -3,7 +3,7 @@
 use rowlock_model::{Row, Value};
 
 use super::json::each;
-use super::storage::Stop;
+use crate::exec::storage::Stop;
 
 /// A function that gives rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -68,7 +68,7 @@ impl TableFunction {
     }
 
     /// Its rows, if it depends on its arguments only.
-    pub(super) fn of_json(self, args: &[Value]) -> Option<Result<Vec<Row>, Stop>> {
+    pub(crate) fn of_json(self, args: &[Value]) -> Option<Result<Vec<Row>, Stop>> {
         match self {
             TableFunction::JsonEach => Some(each::rows(args, false)),
             TableFunction::JsonTree => Some(each::rows(args, true)),

@@ -1,17 +1,17 @@
 //! Syntax trees: what was written, names unresolved, every piece with its place.
 //!
-//! The parser ([`super::parse()`]) takes exactly what these trees can say; anything else is a syntax
+//! The parser ([`crate::parse()`]) takes exactly what these trees can say; anything else is a syntax
 //! error or `unsupported` at its token. So nothing of a statement is lost in silence.
 
 #![allow(missing_docs, reason = "the names are those of the grammar")]
 
 use std::sync::Arc;
 
-use super::catalog::{ConflictAction, Reference};
-use super::expr::{Binary, Compare, IntervalUnit, Match, Unary, WindowFrame};
-use super::program::{Code, Diagnosis, Into, ProgramKind, Signal};
-use super::query::{HintKind, LockClause, SetOp};
-use super::trigger::Trigger;
+use crate::catalog::{ConflictAction, Reference};
+use crate::plan::expr::{Binary, Compare, IntervalUnit, Match, Unary, WindowFrame};
+use crate::plan::program::{Code, Diagnosis, Into, ProgramKind, Signal};
+use crate::plan::query::{HintKind, LockClause, SetOp};
+use crate::plan::trigger::Trigger;
 
 /// A name.
 #[derive(Clone, Debug, PartialEq)]

@@ -5,7 +5,7 @@ const KOI8R: &str = "юабцдефгхийклмнопярстужвьызшэ�
 
 /// The text that bytes are in a character set; `None` if it is not known, or has other letters than those
 /// that are known here.
-pub(super) fn decode(charset: &str, bytes: &[u8]) -> Option<String> {
+pub(crate) fn decode(charset: &str, bytes: &[u8]) -> Option<String> {
     match charset {
         "utf8mb4" | "utf8mb3" | "utf8" => String::from_utf8(bytes.to_vec()).ok(),
         "latin1" | "ascii" => {

@@ -3,8 +3,8 @@
 use rowlock_model::{DbError, Dialect, Isolation};
 
 use super::Parser;
-use crate::ast::{BeginKind, Control, Node, Scope, SetItem, Show, TableLock};
-use crate::lex::TokenKind;
+use crate::parse::ast::{BeginKind, Control, Node, Scope, SetItem, Show, TableLock};
+use crate::parse::lex::TokenKind;
 
 impl Parser<'_> {
     /// A control statement, if one comes next.
@@ -157,7 +157,7 @@ impl Parser<'_> {
             Control::Show(Show::Columns {
                 name,
                 full: false,
-                filter: filter.map(crate::ast::Filter::Like),
+                filter: filter.map(crate::parse::ast::Filter::Like),
             })
         } else if self.is_word("FLUSH") {
             let at = self.at();
@@ -406,7 +406,7 @@ impl Parser<'_> {
                     &name
                 }
             };
-            crate::ast::Ident {
+            crate::parse::ast::Ident {
                 name: bare.into(),
                 at,
                 double_quoted: false,
@@ -431,8 +431,8 @@ impl Parser<'_> {
         let at = self.at();
         if self.is_word("DEFAULT") {
             self.advance();
-            let value = crate::ast::Node {
-                kind: crate::ast::NodeKind::Default(None),
+            let value = crate::parse::ast::Node {
+                kind: crate::parse::ast::NodeKind::Default(None),
                 at,
                 end: self.last_end(),
             };
@@ -448,8 +448,8 @@ impl Parser<'_> {
         let value = match word {
             Some(word) => {
                 self.advance();
-                crate::ast::Node {
-                    kind: crate::ast::NodeKind::Text((*word).to_owned()),
+                crate::parse::ast::Node {
+                    kind: crate::parse::ast::NodeKind::Text((*word).to_owned()),
                     at,
                     end: self.last_end(),
                 }

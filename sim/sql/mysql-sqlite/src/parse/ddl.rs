@@ -3,10 +3,10 @@
 use rowlock_model::{DbError, Dialect};
 
 use super::Parser;
-use crate::ast::{
+use crate::parse::ast::{
     AlterAction, Constraint, CreateIndex, Ident, IndexDef, IndexedColumn, NodeKind, Statement,
 };
-use crate::program::ProgramKind;
+use crate::plan::program::ProgramKind;
 
 impl Parser<'_> {
     pub(super) fn create(&mut self) -> Result<Statement, DbError> {

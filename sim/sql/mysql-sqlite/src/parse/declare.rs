@@ -8,10 +8,10 @@ use rowlock_model::DbError;
 use super::Parser;
 use super::program::Cursor;
 use super::steps::LATER;
-use crate::ast::{ColumnDef, Control, Ident, Node, NodeKind, Query, Statement, TypeName};
 use crate::errors;
-use crate::lex::TokenKind;
-use crate::program::{Condition, Diagnosis, Handler, Instruction, Into, Signal};
+use crate::parse::ast::{ColumnDef, Control, Ident, Node, NodeKind, Query, Statement, TypeName};
+use crate::parse::lex::TokenKind;
+use crate::plan::program::{Condition, Diagnosis, Handler, Instruction, Into, Signal};
 
 impl Parser<'_> {
     /// A new variable that can be seen from here on.

@@ -4,9 +4,9 @@
 use rowlock_model::DbError;
 
 use super::Parser;
-use crate::ast::{Call, Ident, Node, NodeKind};
-use crate::expr::{Binary, Compare, IntervalUnit, Match};
-use crate::lex::TokenKind;
+use crate::parse::ast::{Call, Ident, Node, NodeKind};
+use crate::parse::lex::TokenKind;
+use crate::plan::expr::{Binary, Compare, IntervalUnit, Match};
 
 impl Parser<'_> {
     /// An expression.

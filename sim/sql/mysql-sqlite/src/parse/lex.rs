@@ -2,8 +2,8 @@
 
 use rowlock_model::{DbError, Dialect};
 
-use super::encode::unhex;
-use super::errors;
+use crate::errors;
+use crate::functions::encode::unhex;
 
 /// A token with its place.
 #[derive(Clone, Debug, PartialEq)]

@@ -3,13 +3,17 @@
 //! A general SQL parser accepts the union of many products and loses some of it; this one takes what
 //! the product takes, and stops at the token at which the product would.
 
+pub mod ast;
+pub(crate) mod charset;
 mod control;
 mod ddl;
 mod declare;
 mod expr;
+pub(crate) mod lex;
 mod primary;
 mod program;
 mod reserved;
+pub mod rewrite;
 mod select;
 mod show;
 mod steps;
@@ -22,10 +26,10 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect};
 
-use super::ast::{Ident, Statement, TableName};
-use super::errors;
-use super::lex::{self, Token, TokenKind};
-use super::program::{Into, Scope};
+use crate::errors;
+use crate::plan::program::{Into, Scope};
+use ast::{Ident, Statement, TableName};
+use lex::{Token, TokenKind};
 use program::Draft;
 pub(super) use program::trigger_row;
 pub(super) use table::COLUMN_OPTIONS;
@@ -422,7 +426,7 @@ impl Parser<'_> {
                 self.advance();
                 self.advance();
                 let name = self.table_name()?;
-                let actions = vec![super::ast::AlterAction::Option(
+                let actions = vec![ast::AlterAction::Option(
                     "OPTIMIZE".to_owned(),
                     String::new(),
                 )];

@@ -3,10 +3,10 @@
 use rowlock_model::DbError;
 
 use super::Parser;
-use crate::ast::{Call, Ident, Node, NodeKind, Order, Over};
-use crate::charset;
-use crate::expr::{FrameBound, IntervalUnit, Unary, WindowFrame};
-use crate::lex::TokenKind;
+use crate::parse::ast::{Call, Ident, Node, NodeKind, Order, Over};
+use crate::parse::charset;
+use crate::parse::lex::TokenKind;
+use crate::plan::expr::{FrameBound, IntervalUnit, Unary, WindowFrame};
 
 /// Words that begin a clause, also in front of a parenthesis.
 const BEGINNINGS: [&str; 24] = [

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 
 use super::Parser;
-use crate::ast::{ColumnDef, Ident, Statement};
 use crate::errors;
-use crate::lex::TokenKind;
-use crate::program::{
+use crate::parse::ast::{ColumnDef, Ident, Statement};
+use crate::parse::lex::TokenKind;
+use crate::plan::program::{
     Code, Condition, Direction, Event, Firing, Handler, Instruction, On, ProgramKind, Scope,
     TriggerRow,
 };
@@ -127,7 +127,7 @@ impl Parser<'_> {
         self.draft.as_mut().expect("inside of a program")
     }
 
-    fn program(&mut self, name: crate::ast::TableName) -> Result<Code, DbError> {
+    fn program(&mut self, name: crate::parse::ast::TableName) -> Result<Code, DbError> {
         let kind = self.draft().kind;
         let mut parameters = Vec::new();
         let mut returns = None;
@@ -299,7 +299,7 @@ impl Parser<'_> {
 
     /// What a program that is part of a statement may not do, is refused as the server does.
     pub(super) fn check_step(&self, statement: &Statement, at: usize) -> Result<(), DbError> {
-        use crate::ast::Control as C;
+        use crate::parse::ast::Control as C;
         let Some(draft) = &self.draft else {
             return Ok(());
         };

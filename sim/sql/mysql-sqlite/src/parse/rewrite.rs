@@ -6,8 +6,8 @@
 
 use rowlock_model::Dialect;
 
+use super::COLUMN_OPTIONS;
 use super::lex::{self, Token, TokenKind};
-use super::parse::COLUMN_OPTIONS;
 
 /// A text with its tokens.
 struct Tokens<'t> {

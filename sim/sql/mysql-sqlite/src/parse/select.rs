@@ -3,9 +3,9 @@
 use rowlock_model::{DbError, Dialect};
 
 use super::Parser;
-use crate::ast::{Body, Cte, Hint, Item, JoinKind, Locking, Node, Query, Select, TableRef};
-use crate::lex::TokenKind;
-use crate::query::{HintKind, LockClause, OnBusy, SetOp, Strength};
+use crate::parse::ast::{Body, Cte, Hint, Item, JoinKind, Locking, Node, Query, Select, TableRef};
+use crate::parse::lex::TokenKind;
+use crate::plan::query::{HintKind, LockClause, OnBusy, SetOp, Strength};
 
 /// Words between `SELECT` and its list that change nothing of its rows.
 const MODIFIERS: [&str; 6] = [
@@ -370,7 +370,7 @@ impl Parser<'_> {
             let expr = parser.expr()?;
             let alias = match &parser.token().kind {
                 TokenKind::Text(text) => {
-                    let ident = crate::ast::Ident {
+                    let ident = crate::parse::ast::Ident {
                         name: text.as_str().into(),
                         at: parser.at(),
                         double_quoted: false,
@@ -512,7 +512,7 @@ impl Parser<'_> {
             return self.begins_query();
         }
         let (mut after, mut depth) = (open + 2, 1);
-        while depth > 0 && self.token_ahead(after).kind != crate::lex::TokenKind::End {
+        while depth > 0 && self.token_ahead(after).kind != crate::parse::lex::TokenKind::End {
             depth += i32::from(self.symbol_ahead(after, "("));
             depth -= i32::from(self.symbol_ahead(after, ")"));
             after += 1;

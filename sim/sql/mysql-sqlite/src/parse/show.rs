@@ -3,8 +3,8 @@
 use rowlock_model::DbError;
 
 use super::Parser;
-use crate::ast::{Filter, Show};
-use crate::lex::TokenKind;
+use crate::parse::ast::{Filter, Show};
+use crate::parse::lex::TokenKind;
 
 impl Parser<'_> {
     /// After `SHOW`.

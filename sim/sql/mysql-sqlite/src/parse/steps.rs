@@ -1,4 +1,4 @@
-//! The statements of stored programs, as flat code (see [`crate::program`]).
+//! The statements of stored programs, as flat code (see [`crate::plan::program`]).
 
 use std::sync::Arc;
 
@@ -6,11 +6,11 @@ use rowlock_model::{DbError, ErrorClass};
 
 use super::program::Label;
 use super::{Parsed, Parser};
-use crate::ast::{Control, Ident, Node, NodeKind, SetItem, Statement};
 use crate::errors;
-use crate::expr::Compare;
-use crate::lex::TokenKind;
-use crate::program::{Instruction, ProgramKind};
+use crate::parse::ast::{Control, Ident, Node, NodeKind, SetItem, Statement};
+use crate::parse::lex::TokenKind;
+use crate::plan::expr::Compare;
+use crate::plan::program::{Instruction, ProgramKind};
 
 /// Where a jump goes that is not known yet.
 pub(super) const LATER: usize = usize::MAX;
@@ -388,7 +388,7 @@ impl Parser<'_> {
             return self.plain_step();
         }
         self.advance();
-        let mut scope = crate::ast::Scope::Session;
+        let mut scope = crate::parse::ast::Scope::Session;
         loop {
             let name = match &self.token().kind {
                 TokenKind::Word { text, .. } => Some(text.clone()),

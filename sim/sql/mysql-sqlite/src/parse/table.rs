@@ -3,10 +3,10 @@
 use rowlock_model::{DbError, Dialect};
 
 use super::Parser;
-use crate::ast::{
+use crate::catalog::{ConflictAction, Reference};
+use crate::parse::ast::{
     ColumnDef, ColumnOption, Constraint, CreateTable, Ident, Reference2, Statement, TypeName,
 };
-use crate::catalog::{ConflictAction, Reference};
 
 /// Words that begin an option of a column, and so end its type.
 pub(crate) const COLUMN_OPTIONS: [&str; 11] = [

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 
 use super::{Parsed, Parser};
-use crate::ast::{Body, Item, Node, NodeKind, Query, Select, Statement};
-use crate::trigger::{Event, Time, Trigger, raised};
+use crate::parse::ast::{Body, Item, Node, NodeKind, Query, Select, Statement};
+use crate::plan::trigger::{Event, Time, Trigger, raised};
 
 impl Parser<'_> {
     /// After `CREATE TRIGGER`.

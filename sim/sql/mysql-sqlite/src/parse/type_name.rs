@@ -4,8 +4,8 @@ use rowlock_model::DbError;
 
 use super::Parser;
 use super::table::COLUMN_OPTIONS;
-use crate::ast::{Ident, TypeName};
-use crate::lex::TokenKind;
+use crate::parse::ast::{Ident, TypeName};
+use crate::parse::lex::TokenKind;
 
 impl Parser<'_> {
     /// A type, of a column or a cast.

@@ -3,11 +3,11 @@
 use rowlock_model::{DbError, Dialect};
 
 use super::Parser;
-use crate::ast::{
+use crate::catalog::ConflictAction;
+use crate::parse::ast::{
     Assignment, Cte, Delete, Ident, Insert, InsertSource, Item, Node, NodeKind, Statement,
     TableRef, Update, Upsert,
 };
-use crate::catalog::ConflictAction;
 
 impl Parser<'_> {
     fn conflict_action(&mut self) -> Result<ConflictAction, DbError> {
@@ -259,7 +259,9 @@ impl Parser<'_> {
     }
 
     /// `ORDER BY .. LIMIT n` of a write; SQLite is not compiled with it.
-    fn order_and_limit(&mut self) -> Result<(Vec<crate::ast::Order>, Option<Node>), DbError> {
+    fn order_and_limit(
+        &mut self,
+    ) -> Result<(Vec<crate::parse::ast::Order>, Option<Node>), DbError> {
         if self.is_sqlite() {
             return Ok((Vec::new(), None));
         }
@@ -305,9 +307,9 @@ impl Parser<'_> {
         Ok(target)
     }
 
-    fn sqlite_hint(&mut self) -> Result<Option<crate::ast::Hint>, DbError> {
-        use crate::ast::Hint;
-        use crate::query::HintKind;
+    fn sqlite_hint(&mut self) -> Result<Option<crate::parse::ast::Hint>, DbError> {
+        use crate::parse::ast::Hint;
+        use crate::plan::query::HintKind;
         if self.eat_words(&["INDEXED", "BY"]) {
             return Ok(Some(Hint {
                 kind: HintKind::Force,
@@ -417,7 +419,7 @@ impl Parser<'_> {
         Ok(match negative {
             false => operand,
             true => Node {
-                kind: NodeKind::Unary(crate::expr::Unary::Negate, Box::new(operand)),
+                kind: NodeKind::Unary(crate::plan::expr::Unary::Negate, Box::new(operand)),
                 at,
                 end: self.last_end(),
             },

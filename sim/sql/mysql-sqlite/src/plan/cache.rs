@@ -5,9 +5,9 @@ use std::sync::{Mutex, PoisonError};
 
 use rowlock_model::Value;
 
-use super::catalog::TableId;
 use super::query::SortKey;
-use super::storage::{Choice, Purpose, SourcePlan};
+use crate::catalog::TableId;
+use crate::exec::storage::{Choice, Purpose, SourcePlan};
 
 /// More choices than this are not kept with one source.
 const MOST: usize = 32;

@@ -1,13 +1,13 @@
 //! Compiled expressions. Names are resolved, and how values are compared and computed with is decided:
-//! an expression only says what to do. [`super::eval`] evaluates them.
+//! an expression only says what to do. [`crate::exec::eval`] evaluates them.
 
 use std::sync::Arc;
 
 use rowlock_model::Value;
 
-use super::catalog::ConflictAction;
 use super::query::{SortKey, SubPlan};
-use super::types::{Affinity, Collation, DeclaredType};
+use crate::catalog::ConflictAction;
+use crate::types::{Affinity, Collation, DeclaredType};
 
 /// An expression.
 #[derive(Clone, Debug, PartialEq)]
@@ -174,7 +174,7 @@ pub enum Expr {
     /// A pure function.
     Call {
         /// Which.
-        function: super::function::Function,
+        function: crate::functions::Function,
         /// Its arguments.
         args: Vec<Expr>,
     },

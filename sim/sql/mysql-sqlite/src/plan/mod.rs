@@ -1,11 +1,19 @@
 //! Statements whose names are resolved: writes, changes of the schema, and the plan around them.
 
+pub(crate) mod alter;
+pub mod cache;
+pub mod expr;
+pub mod program;
+pub mod query;
+pub mod trigger;
+pub(crate) mod walk;
+
 use std::sync::Arc;
 
-use super::catalog::{ConflictAction, Table};
-use super::expr::Expr;
-use super::program::{Program, ProgramKind};
-use super::query::{Cte, OutputColumn, Query, SortKey, Source, SubPlan};
+use crate::catalog::{ConflictAction, Table};
+use expr::Expr;
+use program::{Program, ProgramKind};
+use query::{Cte, OutputColumn, Query, SortKey, Source, SubPlan};
 
 /// A statement ready to run, valid for one version of the catalogue.
 #[derive(Clone, Debug, PartialEq)]
@@ -199,7 +207,7 @@ pub enum Ddl {
         /// The table.
         table: Arc<Table>,
         /// The index.
-        index: Box<super::catalog::Index>,
+        index: Box<crate::catalog::Index>,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
         /// The statement's text.
@@ -235,7 +243,7 @@ pub enum Ddl {
     /// `CREATE VIEW`.
     CreateView {
         /// The view; its query was checked.
-        view: Arc<super::catalog::View>,
+        view: Arc<crate::catalog::View>,
         /// `ALTER VIEW`: it is there, and gets a new definition.
         replaces: bool,
         /// `IF NOT EXISTS`.
@@ -262,7 +270,7 @@ pub enum Ddl {
     /// `CREATE TRIGGER` (SQLite).
     CreateTrigger {
         /// It.
-        trigger: Arc<super::trigger::Trigger>,
+        trigger: Arc<trigger::Trigger>,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
         /// The statement's text.
@@ -310,16 +318,16 @@ pub enum Alter {
     /// `ADD COLUMN`.
     AddColumn {
         /// The column.
-        column: Box<super::catalog::Column>,
+        column: Box<crate::catalog::Column>,
         /// Where: `FIRST` is 0; `None` is last.
         at: Option<usize>,
         /// Indexes that its definition declares (`UNIQUE`, `PRIMARY KEY`).
-        indexes: Vec<super::catalog::Index>,
+        indexes: Vec<crate::catalog::Index>,
     },
     /// `DROP COLUMN`.
     DropColumn(usize),
     /// `MODIFY`, `CHANGE`: a column gets a new definition.
-    ChangeColumn(usize, Box<super::catalog::Column>),
+    ChangeColumn(usize, Box<crate::catalog::Column>),
     /// `MODIFY .. AFTER`: a column gets another place.
     MoveColumn {
         /// Its place.
@@ -334,11 +342,11 @@ pub enum Alter {
     /// `ALTER COLUMN SET / DROP DEFAULT`.
     SetDefault(usize, Option<Expr>),
     /// `ADD INDEX`, `ADD UNIQUE`, `ADD PRIMARY KEY`.
-    AddIndex(Box<super::catalog::Index>),
+    AddIndex(Box<crate::catalog::Index>),
     /// `DROP INDEX`, `DROP PRIMARY KEY`: its position.
     DropIndex(usize),
     /// `ADD FOREIGN KEY`.
-    AddForeignKey(super::catalog::ForeignKey),
+    AddForeignKey(crate::catalog::ForeignKey),
     /// `DROP FOREIGN KEY`.
     DropForeignKey(Arc<str>),
     /// `RENAME TO`.

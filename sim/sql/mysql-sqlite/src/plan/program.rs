@@ -10,9 +10,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::ast::{ColumnDef, Ident, Node, TableName};
-use super::catalog::{Column, Table};
-use super::parse::Parsed;
+use crate::catalog::{Column, Table};
+use crate::parse::Parsed;
+use crate::parse::ast::{ColumnDef, Ident, Node, TableName};
 
 /// What kind of program it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

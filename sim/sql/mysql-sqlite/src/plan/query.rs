@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use rowlock_model::Dialect;
 
-use super::catalog::{Table, VirtualTable};
-use super::chosen::Chosen;
+use super::cache::Chosen;
 use super::expr::{Aggregate, Comparison, Expr, Window};
-use super::table_function::TableFunction;
-use super::types::{Affinity, Collation, DeclaredType};
+use crate::catalog::{Table, VirtualTable};
+use crate::functions::table_function::TableFunction;
+use crate::types::{Affinity, Collation, DeclaredType};
 
 /// A common table expression or materialised derived table, by its number in the statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -258,7 +258,7 @@ impl RangeEntry {
     pub fn needs(&self) -> u64 {
         let mut needs = 0;
         if let RangeKind::Subquery(query) = &self.kind {
-            crate::walk::query(&mut query.clone(), 1, &mut |expr, depth| {
+            crate::plan::walk::query(&mut query.clone(), 1, &mut |expr, depth| {
                 if let Expr::Column { level, entry, .. } = expr
                     && *level == depth
                 {
@@ -453,7 +453,7 @@ pub struct SortKey {
 impl SortKey {
     /// Whether it is an expression that reads no other entry than this one.
     pub fn reads_only(&self, entry: usize) -> bool {
-        matches!(&self.by, SortBy::Expr(expr) if crate::walk::entries(expr) & !(1 << entry) == 0)
+        matches!(&self.by, SortBy::Expr(expr) if crate::plan::walk::entries(expr) & !(1 << entry) == 0)
     }
 }
 

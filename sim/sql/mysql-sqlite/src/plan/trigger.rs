@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use super::catalog::{ConflictAction, Table};
-use super::parse::Parsed;
+use crate::catalog::{ConflictAction, Table};
+use crate::parse::Parsed;
 
 /// When a trigger fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -39,7 +39,7 @@ pub enum Side {
 
 impl Side {
     /// The row that a qualifier names.
-    pub(super) fn named(name: &str) -> Option<Side> {
+    pub(crate) fn named(name: &str) -> Option<Side> {
         match () {
             () if name.eq_ignore_ascii_case("new") => Some(Side::New),
             () if name.eq_ignore_ascii_case("old") => Some(Side::Old),
@@ -78,7 +78,7 @@ pub fn parameter(table: &Table, side: Side, column: Option<usize>) -> usize {
 }
 
 /// What `RAISE` asks for; `Ignore` leaves the rest of the trigger and the row that fired it.
-pub(super) fn raised(word: &str) -> Option<ConflictAction> {
+pub(crate) fn raised(word: &str) -> Option<ConflictAction> {
     Some(match word {
         "IGNORE" => ConflictAction::Ignore,
         "ABORT" => ConflictAction::Abort,

@@ -153,7 +153,7 @@ fn paths(table: &Table, entry: u32, conditions: &[Conjunct]) -> Vec<Access> {
 }
 
 /// Whether a partial index's predicate follows from the conditions.
-pub(in crate::plan) fn is_usable(index: &Index, entry: u32, conditions: &[Conjunct]) -> bool {
+pub(crate) fn is_usable(index: &Index, entry: u32, conditions: &[Conjunct]) -> bool {
     let Some(predicate) = &index.predicate else {
         return true;
     };
@@ -162,7 +162,7 @@ pub(in crate::plan) fn is_usable(index: &Index, entry: u32, conditions: &[Conjun
 }
 
 /// An expression of the catalogue (over entry 0) read at another entry.
-pub(in crate::plan) fn at_entry(expr: &Expr, to: u32) -> Expr {
+pub(crate) fn at_entry(expr: &Expr, to: u32) -> Expr {
     let mut expr = expr.clone();
     walk::expr(&mut expr, 0, &mut |e, depth| {
         if let Expr::Column { level, entry, .. } = e
@@ -176,7 +176,7 @@ pub(in crate::plan) fn at_entry(expr: &Expr, to: u32) -> Expr {
 }
 
 /// The conditions on the keys of an index; `joins`: those too that need other entries to be bound.
-pub(in crate::plan) fn key_conditions(
+pub(crate) fn key_conditions(
     index: &Index,
     entry: u32,
     conditions: &[Conjunct],
@@ -215,7 +215,7 @@ fn finds(method: IndexMethod, op: KeyOp) -> bool {
 }
 
 /// `key op operand`, whichever side the key is on.
-pub(in crate::plan) fn match_key<'e>(condition: &'e Expr, key: &Expr) -> Option<(KeyOp, &'e Expr)> {
+pub(crate) fn match_key<'e>(condition: &'e Expr, key: &Expr) -> Option<(KeyOp, &'e Expr)> {
     match condition {
         Expr::Compare { op, by, sides } if *by != Comparison::Jsonb => {
             let (op, operand) = if sides.0 == *key {
@@ -265,7 +265,7 @@ static NULL: Expr = Expr::Const(Value::Null);
 
 /// Whether `conclusion` is true whenever all of `known` are. Knows equal conditions, and tries
 /// conditions of the form `column = constant` and `column IN (constants)` out.
-pub(in crate::plan) fn implies(known: &[&Expr], conclusion: &Expr, entry: u32) -> bool {
+pub(crate) fn implies(known: &[&Expr], conclusion: &Expr, entry: u32) -> bool {
     let parts: Vec<&Expr> = match conclusion {
         Expr::And(parts) => parts.iter().collect(),
         one => vec![one],

@@ -10,9 +10,9 @@ use super::ddl::done;
 use super::from::name_place;
 use super::table::NewTable;
 use super::{Lowered, Lowering, absent, ident, unsupported};
+use crate::parse::control::TableLockMode;
 use crate::plan::catalog::Table;
 use crate::plan::ddl::{AlterTable, Ddl};
-use crate::sql::control::TableLockMode;
 
 /// How an action locks its table (manual, `ALTER TABLE`).
 fn lock_of(operation: &AlterTableOperation) -> TableLockMode {

@@ -12,11 +12,11 @@ use super::operator::{Build, Candidate, candidate, choose};
 use super::{
     Lowering, Typed, absent, constant, error, functions, ident, place, server, unsupported,
 };
+use crate::parse::tokens::start_of;
 use crate::plan::expr::{Compare, Expr, Function, HostFunction};
 use crate::plan::query::Wanted;
 use crate::plan::types::Type;
 use crate::plan::types::coerce::Context;
-use crate::sql::tokens::start_of;
 
 /// The arguments of a call, taken apart.
 pub(super) struct Call<'a> {

@@ -7,11 +7,11 @@ use sqlparser::ast;
 
 use super::names::{Place, entry};
 use super::{Lowering, error, ident, unsupported};
+use crate::parse::arbiter;
 use crate::plan::catalog::{Index, Table};
 use crate::plan::expr::Expr;
 use crate::plan::query::{OutputColumn, RangeKind};
 use crate::plan::write::{ConflictAction, OnConflict};
-use crate::sql::arbiter;
 
 impl Lowering<'_> {
     /// `ON CONFLICT` of an insert whose target is entry 0 of the innermost level.
@@ -142,7 +142,7 @@ impl Lowering<'_> {
             // The server points at the parenthesis.
             let list = columns
                 .first()
-                .map_or(at, |c| crate::sql::tokens::start_of(c.span));
+                .map_or(at, |c| crate::parse::tokens::start_of(c.span));
             let list = self.parenthesis_before(list);
             let expr = match arbiter::read_back(name, self.text) {
                 Some(tree) => {

@@ -8,12 +8,12 @@ use sqlparser::ast;
 use super::from::{name_place, no_relation};
 use super::table::plain;
 use super::{Lowered, Lowering, absent, error, ident, unsupported};
+use crate::parse::control::TableLockMode;
 use crate::plan::PlanKind;
 use crate::plan::catalog::{EnumType, Relation, RelationId, Sequence, Table};
 use crate::plan::ddl::Ddl;
 use crate::plan::qualified;
 use crate::plan::types::{EnumId, Type};
-use crate::sql::control::TableLockMode;
 
 /// The extensions that are modelled.
 const EXTENSIONS: [&str; 3] = ["pgrowlocks", "btree_gist", "uuid-ossp"];

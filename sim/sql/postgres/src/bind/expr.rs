@@ -5,13 +5,13 @@ use sqlparser::ast;
 use sqlparser::ast::{BinaryOperator, Expr as Tree, InTarget, Spanned, UnaryOperator};
 
 use super::{Lowering, Typed, absent, constant, end_place, error, ident, place, unsupported};
+use crate::parse::tokens::{is_known, start_of};
 use crate::plan::expr::function::{Arithmetic, End};
 use crate::plan::expr::{Compare, Comparison, Expr, Function};
 use crate::plan::query::{SubPlan, Wanted};
 use crate::plan::types::coerce::Context;
 use crate::plan::types::{Declared, Type, bits, input};
 use crate::plan::walk;
-use crate::sql::tokens::{is_known, start_of};
 
 impl Lowering<'_> {
     /// An expression of any type.

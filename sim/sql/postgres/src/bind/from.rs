@@ -12,14 +12,14 @@ use super::query::renamed;
 use super::select::conjuncts;
 use super::series::returns_set;
 use super::{CteSource, Lowering, Typed, absent, error, ident, place, unsupported};
+use crate::parse::control::TableLockMode;
+use crate::parse::tokens::start_of;
 use crate::plan::catalog::{Relation, Table};
 use crate::plan::expr::{Compare, Expr, SetFunction};
 use crate::plan::query::{Conjunct, From, Join, OutputColumn, RangeEntry, RangeKind};
 use crate::plan::types::coerce::{Context, common_type};
 use crate::plan::types::composite::RowType;
 use crate::plan::types::{Declared, Type};
-use crate::sql::control::TableLockMode;
-use crate::sql::tokens::start_of;
 
 /// A table reference: its part of the join tree, and what it lets one name.
 pub(super) type Item = (From, Namespace);

@@ -5,9 +5,9 @@ use sqlparser::ast;
 
 use super::names::Level;
 use super::{Lowering, Typed, constant, error, ident, unsupported};
+use crate::parse::tokens::start_of;
 use crate::plan::expr::{Expr, Function};
 use crate::plan::types::Type;
-use crate::sql::tokens::start_of;
 
 /// A value as JSON, by the rules of `to_jsonb` or `to_json`.
 pub(super) fn converted(typed: Typed, binary: bool) -> Expr {

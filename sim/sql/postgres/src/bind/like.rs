@@ -6,7 +6,7 @@ use sqlparser::ast;
 use super::partition::moved;
 use super::table::NewTable;
 use super::{Lowering, absent};
-use crate::sql::like;
+use crate::parse::like;
 
 impl Lowering<'_> {
     /// Columns, and what else is asked for, of another table.

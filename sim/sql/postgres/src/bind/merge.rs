@@ -6,11 +6,11 @@ use sqlparser::ast;
 use super::names::Place;
 use super::write::is_default;
 use super::{CteList, Lowering, absent, error, place, unsupported};
+use crate::parse::tokens::start_of;
 use crate::plan::catalog::{Identity, Table};
 use crate::plan::expr::Expr;
 use crate::plan::query::{From, Join, OutputColumn, Source};
 use crate::plan::write::{Merge, MergeAction, MergeWhen, Write};
-use crate::sql::tokens::start_of;
 
 impl Lowering<'_> {
     /// `MERGE INTO target USING source ON .. WHEN ..`, inside its level.

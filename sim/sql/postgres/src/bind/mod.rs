@@ -11,16 +11,16 @@ use rowlock_model::{DbError, ErrorClass, Value};
 use sqlparser::ast;
 use sqlparser::ast::Spanned;
 
+use crate::parse::control::TableLockMode;
+use crate::parse::tokens::{end_of, is_known, start_of};
+use crate::parse::{Statement, StatementKind};
 use crate::plan::catalog::{Catalog, RelationId, Table};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Cte, CteId, OutputColumn, SubPlanId};
 use crate::plan::types::{Declared, Modifier, Type};
 use crate::plan::{Plan, PlanKind, Rejected, TableLock};
-use crate::sql::control::TableLockMode;
-use crate::sql::tokens::{end_of, is_known, start_of};
-use crate::sql::{Statement, StatementKind};
 
-pub(super) mod access;
+pub(crate) mod access;
 mod aggregate;
 mod alter;
 mod call;

@@ -6,10 +6,10 @@ use rowlock_model::DbError;
 use sqlparser::ast;
 
 use super::{Lowering, Typed, error, ident, unsupported};
+use crate::parse::tokens::start_of;
 use crate::plan::expr::{Aggregate, Expr, SystemColumn, Window};
 use crate::plan::query::{OutputColumn, RangeEntry, RangeKind};
 use crate::plan::types::{Declared, Modifier, Type};
-use crate::sql::tokens::start_of;
 
 /// Where in a query an expression stands: decides whether aggregates are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

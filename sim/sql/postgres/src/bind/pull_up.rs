@@ -8,10 +8,10 @@
 use super::Lowering;
 use super::names::lifted;
 use super::select::conjuncts;
+use crate::parse::locks::Lock;
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::{Access, Body, Conjunct, Distinct, From, Query, RangeEntry, RangeKind};
 use crate::plan::walk;
-use crate::sql::locks::Lock;
 
 impl Lowering<'_> {
     /// Takes the tables of simple sub-queries into the innermost level, whose expressions these are.

@@ -12,6 +12,8 @@ use super::{
     CteList, CteSource, Lowered, Lowering, Typed, VisibleCte, absent, error, ident, place,
     unsupported,
 };
+use crate::parse::control::TableLockMode;
+use crate::parse::locks::{self, Lock};
 use crate::plan::PlanKind;
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::{
@@ -20,8 +22,6 @@ use crate::plan::query::{
 use crate::plan::types::coerce::{Context, common_type};
 use crate::plan::types::{Declared, Type};
 use crate::plan::walk;
-use crate::sql::control::TableLockMode;
-use crate::sql::locks::{self, Lock};
 
 /// The parts of a query around its body.
 pub(super) struct Tail<'a> {
@@ -519,7 +519,7 @@ impl<'c> Lowering<'c> {
         let mut list = Vec::new();
         for (i, cte) in cte_tables.iter().enumerate() {
             let name = ident(&cte.alias.name);
-            let at = crate::sql::tokens::start_of(cte.alias.name.span);
+            let at = crate::parse::tokens::start_of(cte.alias.name.span);
             if cte_tables[..i].iter().any(|c| ident(&c.alias.name) == name) {
                 return error(
                     "42712",
@@ -548,7 +548,7 @@ impl<'c> Lowering<'c> {
             materialized,
             closing_paren_token: _,
         } = cte;
-        let at = crate::sql::tokens::start_of(alias.name.span);
+        let at = crate::parse::tokens::start_of(alias.name.span);
         absent(from.is_some(), "FROM in WITH", at)?;
         absent(alias.at.is_some(), "AT in an alias", at)?;
         if let SetExpr::Insert(tree) | SetExpr::Update(tree) | SetExpr::Delete(tree) = &*query.body
@@ -611,7 +611,7 @@ impl<'c> Lowering<'c> {
         query: &ast::Query,
         alias: &ast::TableAlias,
     ) -> Result<Cte, DbError> {
-        let at = crate::sql::tokens::start_of(alias.name.span);
+        let at = crate::parse::tokens::start_of(alias.name.span);
         let (write, columns) = self.with_ctes(|this| {
             let inner = this.in_level(Level::new(Place::Targets), |this| {
                 this.ctes(query.with.as_ref(), query)
@@ -641,7 +641,7 @@ impl<'c> Lowering<'c> {
         query: &ast::Query,
         alias: &ast::TableAlias,
     ) -> Result<Cte, DbError> {
-        let at = crate::sql::tokens::start_of(alias.name.span);
+        let at = crate::parse::tokens::start_of(alias.name.span);
         let SetExpr::SetOperation {
             left,
             op: SetOperator::Union,

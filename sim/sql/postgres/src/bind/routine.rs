@@ -12,6 +12,7 @@ use super::names::{Level, Place};
 use super::operator::{Build, Candidate};
 use super::variables::{Variable, VariableKind, Variables};
 use super::{Lowered, Lowering, Typed, absent, error, ident, place, unsupported, visible};
+use crate::parse::{self, Statement, StatementKind, plpgsql};
 use crate::plan::PlanKind;
 use crate::plan::catalog::Relation;
 use crate::plan::ddl::Ddl;
@@ -21,7 +22,6 @@ use crate::plan::query::{OutputColumn, RangeKind};
 use crate::plan::routine::{Argument, ArgumentType, Body, Returns, Routine, RoutineId};
 use crate::plan::types::coerce::{Context, can_coerce};
 use crate::plan::types::{Declared, Type};
-use crate::sql::{self, Statement, StatementKind, plpgsql};
 
 /// A function to call, with the types and values of its arguments.
 type Call = (Arc<Routine>, Vec<Type>, Vec<Expr>);
@@ -83,7 +83,7 @@ impl Lowering<'_> {
 
     /// Whether the statement says `PROCEDURE`.
     fn is_procedure(&self) -> bool {
-        sql::procedure::is_procedure(self.text.get(self.begin..).unwrap_or_default())
+        parse::procedure::is_procedure(self.text.get(self.begin..).unwrap_or_default())
     }
 
     fn argument(
@@ -288,7 +288,7 @@ impl Lowering<'_> {
             }
             "sql" => {
                 let statements =
-                    sql::parse(text, rowlock_model::Dialect::Postgres).map_err(moved)?;
+                    parse::parse(text, rowlock_model::Dialect::Postgres).map_err(moved)?;
                 self.check_sql_body(routine, &statements).map_err(moved)?;
                 Body::Sql(statements.into())
             }
@@ -580,7 +580,7 @@ impl Lowering<'_> {
     }
 
     /// `DO`: a function without a name.
-    pub(super) fn do_block(&self, block: &sql::DoBlock) -> Lowered {
+    pub(super) fn do_block(&self, block: &parse::DoBlock) -> Lowered {
         let routine = Routine {
             id: RoutineId(0),
             schema: qualified::PUBLIC.into(),

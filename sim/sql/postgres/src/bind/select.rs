@@ -9,6 +9,8 @@ use super::names::Place;
 use super::query::Tail;
 use super::series;
 use super::{Lowering, Typed, absent, column, error, ident, place, unsupported};
+use crate::parse::locks;
+use crate::parse::tokens::start_of;
 use crate::plan::cost::OrderKey;
 use crate::plan::expr::Expr;
 use crate::plan::query::{
@@ -18,8 +20,6 @@ use crate::plan::routine::{Returns, Routine};
 use crate::plan::types::coerce::Context;
 use crate::plan::types::{Declared, Type};
 use crate::plan::walk;
-use crate::sql::locks;
-use crate::sql::tokens::start_of;
 
 /// A select list: expressions with their names.
 #[derive(Default)]

@@ -10,7 +10,9 @@ use super::ddl::{done, plain_column};
 use super::from::name_place;
 use super::names::{Level, Place};
 use super::{Lowered, Lowering, absent, error, ident, place, unsupported};
-use crate::catalog::TEMPORARY;
+use crate::parse::control::TableLockMode;
+use crate::parse::tokens::start_of;
+use crate::plan::catalog::TEMPORARY;
 use crate::plan::catalog::{
     Action, Check, Column, Identity, Index, IndexKey, IndexMethod, OnCommit, RelationId, Sequence,
     Table,
@@ -21,8 +23,6 @@ use crate::plan::qualified::full;
 use crate::plan::types::coerce::{Context, can_coerce};
 use crate::plan::types::{Declared, Type};
 use crate::plan::walk;
-use crate::sql::control::TableLockMode;
-use crate::sql::tokens::start_of;
 
 /// A table under construction.
 pub(super) struct NewTable {
@@ -915,7 +915,7 @@ fn index_method(
         let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
         match (&mut method, &*name) {
             (IndexMethod::Gin { fast_update }, "fastupdate") => {
-                *fast_update = crate::sql::control::boolean_parameter(&name, value)?;
+                *fast_update = crate::parse::control::boolean_parameter(&name, value)?;
             }
             // It changes nothing that is modelled.
             (IndexMethod::BTree | IndexMethod::Hash { .. }, "fillfactor")

@@ -9,12 +9,12 @@ use super::ddl::done;
 use super::from::name_place;
 use super::names::{Level, Place};
 use super::{Lowered, Lowering, absent, error, ident, unsupported};
+use crate::parse::control::TableLockMode;
+use crate::parse::trigger;
 use crate::plan::catalog::{Table, Timing, Trigger};
 use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::expr::Expr;
 use crate::plan::routine::RoutineId;
-use crate::sql::control::TableLockMode;
-use crate::sql::trigger;
 
 /// `REFERENCING OLD TABLE AS .. NEW TABLE AS ..`.
 fn referencing(

@@ -9,10 +9,10 @@ use rowlock_model::DbError;
 use sqlparser::ast;
 
 use super::{Lowering, Typed, error, ident};
+use crate::parse::tokens::start_of;
 use crate::plan::expr::Expr;
 use crate::plan::types::Type;
 use crate::plan::types::composite::RowType;
-use crate::sql::tokens::start_of;
 
 /// The variables in sight of a statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -8,12 +8,12 @@ use sqlparser::ast;
 use super::from::{name_place, no_relation};
 use super::names::{Level, Place};
 use super::{CteList, Lowering, Typed, absent, error, ident, place, unsupported};
+use crate::parse::tokens::start_of;
 use crate::plan::catalog::{Column, Identity, Relation, Table};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Body, OutputColumn, Query, Source, SubPlan, Wanted};
 use crate::plan::types::Declared;
 use crate::plan::write::{Assignment, Delete, Insert, Returning, Update, Write};
-use crate::sql::tokens::start_of;
 
 /// Whether an expression is the word `DEFAULT`.
 pub(super) fn is_default(tree: &ast::Expr) -> bool {

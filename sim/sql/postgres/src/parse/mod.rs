@@ -7,7 +7,7 @@
 //! all of them.
 //!
 //! `sqlparser` accepts more than a server does. Whatever its tree can say and
-//! [`crate::plan::lower`] does not translate is refused there.
+//! [`crate::bind`] does not translate is refused there.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ pub struct Statement {
 pub enum StatementKind {
     /// About the session or transaction.
     Control(control::Control),
-    /// A query, a change of data or of the schema: for [`crate::plan::lower`]. Spans in the tree are
+    /// A query, a change of data or of the schema: for [`crate::bind`]. Spans in the tree are
     /// byte offsets ([`tokens::start_of`]).
     Data(Box<sqlparser::ast::Statement>),
     /// `DO`.

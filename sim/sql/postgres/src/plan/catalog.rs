@@ -12,6 +12,9 @@ use crate::plan::routine::{Routine, RoutineId};
 use crate::plan::types::composite::RowType;
 use crate::plan::types::{Declared, EnumId, Type};
 
+/// How a session calls the schema of its temporary tables.
+pub const TEMPORARY: &str = "pg_temp";
+
 /// A relation (table, index or sequence) by its object id, unique in one database and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RelationId(pub u32);
@@ -342,7 +345,7 @@ impl Table {
     }
 
     /// Removes an unfinished index from the list; whether it was there.
-    pub(crate) fn forget_unfinished(&mut self, name: &str) -> bool {
+    pub fn forget_unfinished(&mut self, name: &str) -> bool {
         let before = self.unfinished.len();
         self.unfinished.retain(|n| &**n != name);
         self.unfinished.len() < before

@@ -14,25 +14,25 @@ use std::sync::Arc;
 
 use rowlock_model::DbError;
 
-use crate::sql::control::TableLockMode;
+use crate::parse::control::TableLockMode;
 
 pub mod catalog;
 pub mod cost;
 pub mod ddl;
 pub mod expr;
-mod lower;
 pub mod partition;
 pub mod qualified;
 pub mod query;
 pub mod routine;
 mod row_order;
+pub mod trigger;
 pub mod types;
 pub mod walk;
 pub mod write;
 
-pub(crate) use lower::STAR;
-pub use lower::variables;
-pub use lower::{
+pub(crate) use crate::bind::STAR;
+pub use crate::bind::variables;
+pub use crate::bind::{
     argument_variables, column_map, descendants, lower, lower_inside, lower_sent, variable_type,
 };
 pub use row_order::{is_bag, is_blind};

@@ -3,12 +3,12 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::parse::Statement;
+use crate::parse::plpgsql;
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::OutputColumn;
 use crate::plan::types::composite::RowType;
 use crate::plan::types::{Declared, Type};
-use crate::sql::Statement;
-use crate::sql::plpgsql;
 
 /// A function by its object id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

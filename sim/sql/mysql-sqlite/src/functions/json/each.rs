@@ -3,7 +3,7 @@
 use rowlock_model::{Dialect, Row, Value};
 
 use super::{Documents, Json, quote};
-use crate::storage::Stop;
+use crate::exec::storage::Stop;
 
 /// The columns, without the hidden ones.
 pub(crate) const COLUMNS: &[&str] = &[

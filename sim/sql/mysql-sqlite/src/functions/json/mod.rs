@@ -4,17 +4,17 @@
 //! and numbers in their shortest form; MariaDB and SQLite keep the order and the digits, MariaDB with
 //! a space after `,` and `:`, SQLite without.
 
-pub(super) mod each;
+pub(crate) mod each;
 
 use std::fmt::Write as _;
 
 use rowlock_model::{DbError, Dialect, Value};
 
-use super::errors;
-use super::function::Function;
-use super::storage::Stop;
+use super::Function;
 use super::temporal;
-use super::value::{mysql_float_text, mysql_text, sqlite_text};
+use crate::errors;
+use crate::exec::storage::Stop;
+use crate::value::{mysql_float_text, mysql_text, sqlite_text};
 
 /// A JSON value. Numbers are kept as text.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,7 +42,7 @@ enum Leg {
 ///
 /// # Errors
 /// A text that is no document, a path that is none; `unsupported` for wildcards.
-pub(super) fn call(
+pub(crate) fn call(
     function: Function,
     name: &str,
     args: &[Value],
@@ -680,7 +680,7 @@ fn parse(text: &str) -> Option<Json> {
 }
 
 /// The document in the form in which MySQL stores it.
-pub(super) fn stored(text: &str) -> Option<Value> {
+pub(crate) fn stored(text: &str) -> Option<Value> {
     let documents = Documents {
         name: "",
         dialect: Dialect::MySql,
@@ -689,7 +689,7 @@ pub(super) fn stored(text: &str) -> Option<Value> {
 }
 
 /// A document that is a number or text, as that; for comparisons.
-pub(super) fn comparable(value: &Value) -> Value {
+pub(crate) fn comparable(value: &Value) -> Value {
     let Value::Text(text) = value else {
         return value.clone();
     };
@@ -704,7 +704,7 @@ pub(super) fn comparable(value: &Value) -> Value {
 }
 
 /// Whether the function's first argument is the mask that [`call`] describes.
-pub(super) fn takes_values(function: Function) -> bool {
+pub(crate) fn takes_values(function: Function) -> bool {
     matches!(
         function,
         Function::JsonObject

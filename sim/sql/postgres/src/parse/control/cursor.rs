@@ -6,7 +6,7 @@ use rowlock_model::DbError;
 use sqlparser::tokenizer::Token;
 
 use super::Control;
-use crate::sql::tokens::Tokens;
+use crate::parse::tokens::Tokens;
 
 /// Which rows `FETCH` and `MOVE` go over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -9,13 +9,13 @@ use super::{
     Constraints, Control, Modes, RelationName, Setting, TableLockMode, cursor, role, sequence,
     storage,
 };
-use crate::sql::tokens::Tokens;
+use crate::parse::tokens::Tokens;
 
 /// Parses the statement if it is of this kind. `word` is its first word, in capitals.
 ///
 /// # Errors
 /// 42601, or `unsupported`.
-pub(in crate::sql) fn parse(
+pub(in crate::parse) fn parse(
     tokens: &mut Tokens<'_>,
     word: &str,
 ) -> Result<Option<Control>, DbError> {

@@ -6,7 +6,7 @@ use rowlock_model::DbError;
 use sqlparser::tokenizer::Token;
 
 use super::{Control, Privilege, Setting};
-use crate::sql::tokens::Tokens;
+use crate::parse::tokens::Tokens;
 
 fn unsupported<T>(tokens: &Tokens<'_>, what: &str) -> Result<T, DbError> {
     Err(DbError::unsupported(what, Some(tokens.position())))

@@ -4,7 +4,7 @@ use rowlock_model::DbError;
 use sqlparser::tokenizer::Token;
 
 use super::{Control, SequenceChange};
-use crate::sql::tokens::Tokens;
+use crate::parse::tokens::Tokens;
 
 /// Reads what follows `ALTER SEQUENCE`.
 ///

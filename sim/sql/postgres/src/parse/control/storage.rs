@@ -4,7 +4,7 @@ use rowlock_model::DbError;
 use sqlparser::tokenizer::Token;
 
 use super::Control;
-use crate::sql::tokens::Tokens;
+use crate::parse::tokens::Tokens;
 
 /// A parameter that is on or off.
 ///

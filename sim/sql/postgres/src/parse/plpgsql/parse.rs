@@ -11,8 +11,8 @@ use super::{
     Block, Condition, Declaration, DeclaredAs, Diagnostic, Fragment, Handler, Into, Raise,
     RaiseOption, Raised, Rows, Step, Target, state_of,
 };
+use crate::parse::tokens::{self, Tokens, is_keyword};
 use crate::plan::qualified;
-use crate::sql::tokens::{self, Tokens, is_keyword};
 
 /// Reads a body.
 ///

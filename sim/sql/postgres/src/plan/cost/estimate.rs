@@ -1,6 +1,6 @@
 //! What a way costs, and which of several the planner keeps.
 
-use super::chance::DISTINCT;
+use super::selectivity::DISTINCT;
 use super::{Sizes, Spread, Wanted, Way, Ways, clamp};
 
 const SEQ_PAGE: f64 = 1.0;

@@ -7,19 +7,19 @@
 //! PostgreSQL 15 with its default settings. [`Ways`] is what a statement says; what is known only when
 //! it runs comes in [`Sizes`] and [`Wanted`].
 
-mod chance;
-mod known;
-mod path;
+mod cache;
+mod estimate;
+mod paths;
+mod selectivity;
 mod size;
-mod ways;
 
-pub use self::path::Pathway;
+pub use self::estimate::Pathway;
+pub use self::paths::{OrderKey, ways};
 pub use self::size::{estimated_rows, rows_a_page};
-pub use self::ways::{OrderKey, ways};
 
-use self::chance::Chance;
-use self::known::Known;
-use self::path::{Choices, Path};
+use self::cache::Known;
+use self::estimate::{Choices, Path};
+use self::selectivity::Chance;
 use crate::plan::query::KeyCondition;
 
 /// The ways to the rows of one table.
@@ -158,7 +158,7 @@ impl Ways {
         scans.add(Path::sequential(self, sizes, rows));
         let mut best: Option<Path> = None;
         for (at, way) in self.list.iter().enumerate() {
-            let base = path::index_costs(way, sizes, at);
+            let base = estimate::index_costs(way, sizes, at);
             let forward = way.sorted.0.min(keys);
             let backward = way.sorted.1.min(keys);
             let walk = |backward: bool, sorted: usize| {

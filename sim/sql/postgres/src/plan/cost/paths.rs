@@ -1,11 +1,11 @@
 //! What a statement says about the ways to the rows of one table.
 
-use super::chance::{ELEMENTS, Subject, calls};
-use super::known::Known;
+use super::cache::Known;
+use super::selectivity::{ELEMENTS, Subject, calls};
 use super::{Spread, Way, Ways, size};
+use crate::bind::access::{at_entry, implies, is_usable, key_conditions, match_key};
 use crate::plan::catalog::{Index, IndexMethod, Table};
 use crate::plan::expr::{Compare, Expr};
-use crate::plan::lower::access::{at_entry, implies, is_usable, key_conditions, match_key};
 use crate::plan::query::{Conjunct, KeyCondition, KeyOp};
 use crate::plan::types::Type;
 use crate::plan::walk;

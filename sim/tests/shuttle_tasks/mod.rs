@@ -10,12 +10,12 @@ use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use rowlock_model::claim::Pool;
-use rowlock_model::paths::Store;
-use rowlock_model::paths::cache::CacheRule;
-use rowlock_model::paths::graph::{Edge, Graph};
-use rowlock_model::paths::tower::{Ack, MutexOrder, Tower, TowerRules};
-use rowlock_model::retry::RetryPolicy;
+use rowlock_claims::claim::Pool;
+use rowlock_claims::retry::RetryPolicy;
+use rowlock_lnd::Store;
+use rowlock_lnd::cache::CacheRule;
+use rowlock_lnd::graph::{Edge, Graph};
+use rowlock_lnd::tower::{Ack, MutexOrder, Tower, TowerRules};
 use rowlock_model::{Host as _, Isolation, Task as _};
 use shuttle::scheduler::{PctScheduler, RandomScheduler, ReplayScheduler};
 use shuttle::{Config, FailurePersistence, Runner};

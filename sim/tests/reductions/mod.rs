@@ -16,18 +16,18 @@ mod varied;
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner};
-use rowlock_model::Session as _;
-use rowlock_model::schedule::Choice;
-use rowlock_model::verdict::Bounds;
-use rowlock_sim::database::{Answer, Database};
-use rowlock_sim::engine::innodb::InnoDb;
-use rowlock_sim::engine::postgres::Postgres;
-use rowlock_sim::engine::sqlite::Sqlite;
-use rowlock_sim::explore::{
+use rowlock_engine::database::Answer;
+use rowlock_explorer::toy::{self, Toy};
+use rowlock_explorer::{
     Broken, Control, ExploreError, Explorer, Inspect, Monitor, Reductions, Remark, Seen, Survey,
     What, Worker,
 };
-use rowlock_sim::toy::{self, Toy};
+use rowlock_model::Session as _;
+use rowlock_model::schedule::Choice;
+use rowlock_model::verdict::Bounds;
+use rowlock_mysql::InnoDb;
+use rowlock_postgres::Postgres;
+use rowlock_sqlite::Sqlite;
 
 use programs::innodb::Program as InnoDbProgram;
 use programs::lease::Program as LeaseProgram;
@@ -80,7 +80,7 @@ const FIRST_THREE: Reductions = Reductions {
 /// Calls a closure with a new server of a dialect. A macro, for each has a type of its own.
 macro_rules! on_server {
     ($dialect:expr, $run:expr) => {{
-        use rowlock_sim::engine::innodb::flavour::Flavour;
+        use rowlock_mysql::flavor::Flavour;
         match $dialect {
             Dialect::Postgres => $run(super::Postgres::default()),
             Dialect::MySql => $run(super::InnoDb::new(Flavour::MYSQL)),
@@ -93,8 +93,6 @@ use on_server;
 
 /// Something that can be explored again and again.
 trait Subject: std::fmt::Debug {
-    type Database: Database;
-
     /// Whether sleep sets visit exactly the same states.
     const COUNTS_STATES: bool;
 
@@ -102,7 +100,7 @@ trait Subject: std::fmt::Debug {
     const ENUMERATION_MAX: u64 = 20_000;
 
     /// The exploration of it.
-    fn explorer(&self) -> Explorer<Self::Database>;
+    fn explorer(&self) -> Explorer;
 
     /// Every interleaving, with states that are known left out.
     ///
@@ -143,54 +141,44 @@ trait Subject: std::fmt::Debug {
 }
 
 impl Subject for Program {
-    type Database = Postgres;
-
     /// The bookkeeping of SERIALIZABLE tells some states apart in which the same can happen.
     const COUNTS_STATES: bool = false;
 
-    fn explorer(&self) -> Explorer<Postgres> {
+    fn explorer(&self) -> Explorer {
         self.explorer()
     }
 }
 
 impl Subject for LeaseProgram {
-    type Database = Postgres;
-
     const COUNTS_STATES: bool = true;
 
-    fn explorer(&self) -> Explorer<Postgres> {
+    fn explorer(&self) -> Explorer {
         self.explorer()
     }
 }
 
 impl Subject for SqliteProgram {
-    type Database = Sqlite;
-
     const COUNTS_STATES: bool = false;
 
-    fn explorer(&self) -> Explorer<Sqlite> {
+    fn explorer(&self) -> Explorer {
         self.explorer()
     }
 }
 
 impl Subject for InnoDbProgram {
-    type Database = InnoDb;
-
     const COUNTS_STATES: bool = true;
     /// Its properties are asked after each step, which takes longer than elsewhere.
     const ENUMERATION_MAX: u64 = 1_000;
 
-    fn explorer(&self) -> Explorer<InnoDb> {
+    fn explorer(&self) -> Explorer {
         self.explorer()
     }
 }
 
 impl Subject for ToyProgram {
-    type Database = Toy;
-
     const COUNTS_STATES: bool = true;
 
-    fn explorer(&self) -> Explorer<Toy> {
+    fn explorer(&self) -> Explorer {
         self.explorer()
     }
 }
@@ -231,7 +219,7 @@ fn agree<S: Subject>(subject: &S) -> Result<(), String> {
     compare(&all, &symmetry, "symmetry")?;
     let order = subject.survey(ROW_ORDER, Broken::Nothing)?;
     compare_exactly(&all, &order, "the order of rows")?;
-    if S::Database::IS_REMEMBERED {
+    if subject.explorer().database().is_memoizable() {
         // Whoever remembers what the server did takes the same steps, one by one.
         let remembered = subject.survey(REPEATED_STATEMENTS, Broken::Nothing)?;
         compare_exactly(&all, &remembered, "repeated statements")?;
@@ -564,7 +552,7 @@ fn invisible_steps_that_read_what_others_write_lose_something() {
     assert!(survey(Broken::PrivateReads).is_empty());
 }
 
-fn workers(n: usize, m: u8, crashes: u32) -> Explorer<Toy> {
+fn workers(n: usize, m: u8, crashes: u32) -> Explorer {
     Explorer::new(Toy::new(m))
         .steps("worker", (), toy::worker)
         .count(n)

@@ -10,12 +10,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use rowlock_engine::database::Audit;
+use rowlock_engine::database::{Answer, Database, Internal, Progress, Request};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{
     Batch, DbError, Dialect, Elapsed, Host, Isolation, Reply, Session, Task, Value,
 };
-use rowlock_sim::database::{Answer, Database, Internal, Progress, Request};
-use rowlock_sim::engine::postgres::Postgres;
+use rowlock_postgres::Postgres;
 use shuttle::future::{JoinHandle, spawn, yield_now};
 use shuttle::rand::{RngCore, thread_rng};
 use shuttle::sync::atomic::AtomicUsize;

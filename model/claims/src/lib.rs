@@ -1,0 +1,17 @@
+//! Production code for job queues, advisory-lock guards and transaction retries.
+//!
+//! The library is written against the [`Session`](rowlock_model::Session) and
+//! [`Host`](rowlock_model::Host) traits and performs no I/O of its own, so the code that a service
+//! runs is the code that Rowlock checks.
+//!
+//! * [`claim`] dequeues and acknowledges jobs with row locks, leases or advisory locks.
+//! * [`guard`] runs a series of writes under an advisory-lock mutex.
+//! * [`retry`] retries a transaction after a serialization failure or deadlock.
+//! * [`sync`] has the synchronization primitives that tasks of one process share.
+
+pub mod claim;
+#[cfg(all(test, not(loom)))]
+pub(crate) mod fake;
+pub mod guard;
+pub mod retry;
+pub mod sync;

@@ -1,0 +1,53 @@
+//! Identifiers that a server assigns, such as process ids, transaction ids and UUIDs.
+//!
+//! They differ between the simulator and a real server, so a replay has to recognize them.
+
+use crate::schedule::Event;
+use crate::{Outcome, Value};
+
+/// What a server numbers by itself, so that the same thing has another number on another server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Numbered {
+    /// A session: `pg_backend_pid()`, `CONNECTION_ID()`.
+    Process,
+    /// A transaction: `pg_current_xact_id()`.
+    Transaction,
+}
+
+/// The last six bytes of each identifier that the simulator makes, as text: `rowloc` in ASCII.
+pub const UUID_NODE: &str = "726f776c6f63";
+
+/// The numbers among the arguments and replies of a schedule that `numbered` knows, ascending.
+pub fn numbers_in<'a>(
+    events: impl IntoIterator<Item = &'a Event>,
+    numbered: impl Fn(i64) -> Option<Numbered>,
+) -> Vec<(Numbered, i64)> {
+    let mut found = Vec::new();
+    for event in events {
+        if let Some(statement) = &event.statement {
+            statement
+                .args
+                .iter()
+                .for_each(|v| collect(v, &numbered, &mut found));
+        }
+        if let Some(Outcome::Done(reply)) = &event.outcome {
+            let values = reply.rows.iter().flat_map(|row| row.iter());
+            values.for_each(|value| collect(value, &numbered, &mut found));
+        }
+    }
+    found.sort_unstable();
+    found.dedup();
+    found
+}
+
+fn collect(
+    value: &Value,
+    numbered: &impl Fn(i64) -> Option<Numbered>,
+    found: &mut Vec<(Numbered, i64)>,
+) {
+    match value {
+        Value::Int(number) => found.extend(numbered(*number).map(|kind| (kind, *number))),
+        Value::Array(items) => items.iter().for_each(|item| collect(item, numbered, found)),
+        _ => {}
+    }
+}

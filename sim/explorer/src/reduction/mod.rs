@@ -1,0 +1,7 @@
+//! State-space reductions: sleep sets over footprints, and symmetry between identical processes.
+//!
+//! `docs/soundness.md` explains why each reduction preserves the verdict.
+
+pub(crate) mod footprints;
+pub(crate) mod reduce;
+pub(crate) mod symmetry;

@@ -1,0 +1,11 @@
+//! Search algorithms over the state space, and the replay and shrinking of counterexamples.
+
+pub(crate) mod checkpointed;
+pub(crate) mod delay_bounded;
+pub(crate) mod dfs;
+pub(crate) mod dpor;
+pub(crate) mod modes;
+pub(crate) mod random;
+pub(crate) mod replay;
+pub(crate) mod shrink;
+pub(crate) mod strategy;

@@ -1,0 +1,12 @@
+//! The global state of the model, the transitions between states, and the graph of visited states.
+
+pub(crate) mod apply;
+pub(crate) mod choices;
+pub(crate) mod deliver;
+pub(crate) mod global;
+pub(crate) mod graph;
+pub(crate) mod hash;
+pub(crate) mod path_count;
+pub(crate) mod trie;
+pub(crate) mod visited;
+pub(crate) mod watch;

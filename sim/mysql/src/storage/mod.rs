@@ -1,0 +1,13 @@
+//! The InnoDB storage engine: table layouts, index records and their versions, scans and writes.
+
+pub mod catalog;
+pub mod foreign_key;
+pub mod journal;
+pub mod key;
+pub mod layout;
+pub(crate) mod object;
+pub mod records;
+pub mod scan;
+pub(crate) mod store;
+pub(crate) mod time;
+pub mod write;

@@ -1,0 +1,11 @@
+//! Statements other than queries and DML: transaction control, DDL, `SHOW`, and the system views.
+
+pub(crate) mod algorithm;
+pub(crate) mod alter;
+pub(crate) mod control;
+pub(crate) mod create;
+pub(crate) mod ddl;
+pub(crate) mod information_schema;
+pub mod lock_views;
+pub(crate) mod prepared;
+pub(crate) mod show;

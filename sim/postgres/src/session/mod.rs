@@ -1,0 +1,8 @@
+//! Client sessions: their state, settings and notifications, and the life cycle of a statement.
+
+pub(crate) mod notify;
+pub(crate) mod parameters;
+pub(crate) mod result_cache;
+pub(crate) mod settings;
+pub(crate) mod state;
+pub(crate) mod statement;

@@ -1,0 +1,9 @@
+//! Utility statements: transaction control, cursors, roles, and other commands that have no query
+//! plan.
+
+pub(crate) mod alter_index;
+pub(crate) mod control;
+pub(crate) mod cursor;
+pub(crate) mod explain;
+pub(crate) mod role;
+pub(crate) mod sequence;

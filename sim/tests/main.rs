@@ -1,0 +1,22 @@
+//! Integration tests of the simulated databases and the explorer.
+//!
+//! They form one binary, so that the engines are linked only once.
+
+mod anomalies_innodb;
+mod anomalies_sqlite;
+mod explore_faults;
+mod explore_innodb;
+mod explore_toy;
+mod guarantees;
+mod innodb;
+mod innodb_experiments;
+mod innodb_footprints;
+mod innodb_scripts;
+mod lowering;
+mod modes;
+mod reductions;
+mod scenario_postgres;
+mod scenario_toy;
+mod scripts;
+mod shuttle_tasks;
+mod specs;
