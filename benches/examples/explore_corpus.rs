@@ -26,7 +26,7 @@ fn main() {
                 continue;
             }
             let name = path.rsplit('/').next().unwrap_or(&path);
-            let what = format!("{name} [{}] {}", case.variant, case.isolation);
+            let label = format!("{name} [{}] {}", case.variant, case.isolation);
             let db = Postgres::new(1_764_500_000_000_000);
             let start = Instant::now();
             let explorer = match explorer(case, Box::new(db), &|_, _, _| None) {
@@ -35,14 +35,14 @@ fn main() {
                     ..Limits::default()
                 }),
                 Err(error) => {
-                    println!("BAD  {what}: {error}");
+                    println!("BAD  {label}: {error}");
                     continue;
                 }
             };
             let found = explorer.run_with(&mut |_| ControlFlow::Continue(()));
             let ms = start.elapsed().as_millis();
             match found {
-                Err(error) => println!("ERR  {what}: {error}"),
+                Err(error) => println!("ERR  {label}: {error}"),
                 Ok(found) => {
                     let verdict = found.verdict.to_string();
                     let ok = verdict.starts_with(&case.expect.to_string());
@@ -51,7 +51,7 @@ fn main() {
                         _ => 0,
                     };
                     println!(
-                        "{} {what}: {verdict} ({} states, {} statements, {events} events, {ms} ms), expected {}",
+                        "{} {label}: {verdict} ({} states, {} statements, {events} events, {ms} ms), expected {}",
                         if ok { "ok  " } else { "DIFF" },
                         found.counts.states,
                         found.counts.statements,

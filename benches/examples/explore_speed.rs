@@ -15,12 +15,12 @@ fn workers(n: usize, m: u8, crashes: u32) -> Explorer {
             crashes,
             ..Bounds::default()
         })
-        .prompt_notice()
+        .detect_crashes_immediately()
 }
 
 /// Seconds of processor time that this process has used, which other programs on a shared machine
 /// disturb less than the time on the wall; where the system does not say, the latter.
-fn processor_seconds(since: std::time::Instant) -> f64 {
+fn cpu_seconds(since: std::time::Instant) -> f64 {
     let used = std::fs::read_to_string("/proc/self/schedstat").ok();
     let nanos = used.and_then(|text| text.split(' ').next()?.parse::<f64>().ok());
     nanos.map_or_else(|| since.elapsed().as_secs_f64(), |nanos| nanos / 1e9)
@@ -47,12 +47,12 @@ fn main() {
         let mut times = Vec::new();
         let mut counts = None;
         for _ in 0..7 {
-            let start = processor_seconds(begin);
+            let start = cpu_seconds(begin);
             let found = workers(n, m, crashes)
                 .reductions(Reductions::NONE)
                 .run()
                 .expect("it can be explored");
-            times.push(processor_seconds(begin) - start);
+            times.push(cpu_seconds(begin) - start);
             counts = Some(found.counts);
         }
         times.sort_by(f64::total_cmp);
@@ -68,7 +68,7 @@ fn main() {
         );
     }
     for (n, m) in [(3, 2), (4, 3), (5, 4)] {
-        let start = processor_seconds(begin);
+        let start = cpu_seconds(begin);
         let random = Random {
             seed: 42,
             executions: 300_000,
@@ -77,7 +77,7 @@ fn main() {
         let found = workers(n, m, 0)
             .random(random, &mut |_| ControlFlow::Continue(()))
             .expect("it can be run");
-        let time = processor_seconds(begin) - start;
+        let time = cpu_seconds(begin) - start;
         println!(
             "random ({n},{m}): {:.2} M executions/s, {:.1} M statements/s, {} states",
             found.counts.executions as f64 / time / 1e6,

@@ -20,15 +20,15 @@ const FINISH: &str = "UPDATE job SET state = 'done' WHERE id = $1";
 
 async fn worker(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     let mut session = worker.session();
-    session.exec("BEGIN", &[]).await?;
-    let claimed = session.exec(LOCK, &[]).await?;
+    session.execute("BEGIN", &[]).await?;
+    let claimed = session.execute(LOCK, &[]).await?;
     let Some(id) = claimed.scalar().cloned() else {
-        session.exec("COMMIT", &[]).await?;
+        session.execute("COMMIT", &[]).await?;
         return Ok(Control::Done);
     };
-    session.exec(MARK, std::slice::from_ref(&id)).await?;
-    session.exec("COMMIT", &[]).await?;
-    session.exec(FINISH, &[id]).await?;
+    session.execute(MARK, std::slice::from_ref(&id)).await?;
+    session.execute("COMMIT", &[]).await?;
+    session.execute(FINISH, &[id]).await?;
     Ok(Control::Again(()))
 }
 
@@ -47,18 +47,18 @@ fn workers(n: usize, m: usize, crashes: usize) -> Explorer {
             crashes: crashes as u32,
             ..Bounds::default()
         })
-        .prompt_notice()
+        .detect_crashes_immediately()
 }
 
 /// Seconds of processor time that this process has used, which other programs on a shared machine
 /// disturb less than the time on the wall; where the system does not say, the latter.
-fn processor_seconds(since: std::time::Instant) -> f64 {
+fn cpu_seconds(since: std::time::Instant) -> f64 {
     let used = std::fs::read_to_string("/proc/self/schedstat").ok();
     let nanos = used.and_then(|text| text.split(' ').next()?.parse::<f64>().ok());
     nanos.map_or_else(|| since.elapsed().as_secs_f64(), |nanos| nanos / 1e9)
 }
 
-fn at_random(n: usize, m: usize, crashes: usize, executions: u64, coverage: bool) -> u64 {
+fn run_random(n: usize, m: usize, crashes: usize, executions: u64, coverage: bool) -> u64 {
     let random = Random {
         seed: 1,
         executions,
@@ -78,9 +78,9 @@ fn main() {
         .map(|arg| arg.parse().expect("a number"))
         .collect();
     if let [n, m, crashes, executions, ref coverage @ ..] = args[..] {
-        let start = processor_seconds(begin);
-        let statements = at_random(n, m, crashes, executions as u64, !coverage.is_empty());
-        let time = processor_seconds(begin) - start;
+        let start = cpu_seconds(begin);
+        let statements = run_random(n, m, crashes, executions as u64, !coverage.is_empty());
+        let time = cpu_seconds(begin) - start;
         let rate = statements as f64 / time / 1e6;
         println!("{statements} statements, {rate:.3} M statements/s");
         return;
@@ -91,9 +91,9 @@ fn main() {
     };
     let last = cases[cases.len() - 1];
     for (n, m, crashes) in cases {
-        let start = processor_seconds(begin);
+        let start = cpu_seconds(begin);
         let found = workers(n, m, crashes).run().expect("it can be explored");
-        let time = processor_seconds(begin) - start;
+        let time = cpu_seconds(begin) - start;
         let counts = &found.counts;
         println!(
             "({n},{m},{crashes}) {}: {} states, {} transitions, {} statements, {:.1} ms, \
@@ -109,9 +109,9 @@ fn main() {
         );
     }
     let (n, m, _) = last;
-    let start = processor_seconds(begin);
-    let statements = at_random(n, m, 0, 20_000, true);
-    let time = processor_seconds(begin) - start;
+    let start = cpu_seconds(begin);
+    let statements = run_random(n, m, 0, 20_000, true);
+    let time = cpu_seconds(begin) - start;
     println!(
         "random ({n},{m}): {:.3} M statements/s",
         statements as f64 / time / 1e6

@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 
 use rowlock::internals::model::Isolation;
 use rowlock::internals::scenarios::Source;
-use rowlock::internals::scenarios::spec::{self, Ending, Expected, Run, Spec};
-use rowlock::internals::sim::spec_harness::SimBench;
+use rowlock::internals::scenarios::spec::{
+    self, Expected, PermutationResult, PermutationStatus, Spec,
+};
+use rowlock::internals::sim::spec_harness::SimSpecHarness;
 
 const TIERS: &str = include_str!("../../sim/tests/isolation_suite/tiers.txt");
 
@@ -44,16 +46,16 @@ fn main() {
 }
 
 /// A line of the list: tier, spec, and the numbers of the permutations.
-fn listed() -> impl Iterator<Item = (&'static str, &'static str, Vec<usize>)> {
+fn tier_entries() -> impl Iterator<Item = (&'static str, &'static str, Vec<usize>)> {
     let lines = TIERS.lines().filter(|line| !line.starts_with('#'));
     lines.map(|line| {
         let mut words = line.split(' ');
         let mut word = || words.next().unwrap_or("");
-        (word(), word(), numbers(word()))
+        (word(), word(), parse_ranges(word()))
     })
 }
 
-fn numbers(text: &str) -> Vec<usize> {
+fn parse_ranges(text: &str) -> Vec<usize> {
     let mut numbers = Vec::new();
     for range in text.split(',') {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
@@ -64,31 +66,31 @@ fn numbers(text: &str) -> Vec<usize> {
 }
 
 /// One run of a spec, by permutation.
-struct Found {
-    runs: Vec<Run>,
+struct SpecResults {
+    runs: Vec<PermutationResult>,
     /// Whether each is as one of the shipped outputs has it.
     equal: Vec<bool>,
     differences: Vec<Option<spec::Difference>>,
     elapsed: Duration,
 }
 
-impl Found {
+impl SpecResults {
     /// Why a permutation is not equal, if it is not.
     fn reason(&self, at: usize) -> Option<String> {
-        match (&self.runs[at].ending, &self.differences[at]) {
-            (Ending::Complete, None) => None,
-            (Ending::Complete, Some(difference)) => {
+        match (&self.runs[at].status, &self.differences[at]) {
+            (PermutationStatus::Complete, None) => None,
+            (PermutationStatus::Complete, Some(difference)) => {
                 Some(format!("differs in line {}", difference.line))
             }
-            (Ending::Unsupported(what), _) => {
+            (PermutationStatus::Unsupported(what), _) => {
                 Some(what.trim_start_matches("not modelled: ").to_owned())
             }
-            (Ending::Stuck(why), _) => Some(why.clone()),
+            (PermutationStatus::Stuck(why), _) => Some(why.clone()),
         }
     }
 }
 
-fn run(directory: &Path, name: &str, level: Isolation, numbers: &[usize]) -> Found {
+fn run(directory: &Path, name: &str, level: Isolation, numbers: &[usize]) -> SpecResults {
     let path = directory.join(format!("specs/{name}.spec"));
     let text = std::fs::read_to_string(&path).expect("the spec can be read");
     let spec = Spec::parse(&Source::new(path.display().to_string(), text)).expect("a spec");
@@ -100,7 +102,7 @@ fn run(directory: &Path, name: &str, level: Isolation, numbers: &[usize]) -> Fou
     };
     let start = Instant::now();
     let mut runs = Vec::new();
-    let mut bench = SimBench::new(Some(level));
+    let mut bench = SimSpecHarness::new(Some(level));
     let wanted = |number: usize| numbers.is_empty() || numbers.contains(&number);
     let ended = spec::run(&spec, name, &mut bench, wanted, |run| runs.push(run));
     let elapsed = start.elapsed();
@@ -108,13 +110,13 @@ fn run(directory: &Path, name: &str, level: Isolation, numbers: &[usize]) -> Fou
         eprintln!("{name}: {error}");
     }
     let outputs: Vec<(usize, &str)> = runs.iter().map(|r| (r.number, r.output.as_str())).collect();
-    let differences = expected.compare(&spec.head(), &outputs);
+    let differences = expected.compare(&spec.header(), &outputs);
     let equal = runs
         .iter()
         .zip(&differences)
-        .map(|(run, difference)| run.ending == Ending::Complete && difference.is_none())
+        .map(|(run, difference)| run.status == PermutationStatus::Complete && difference.is_none())
         .collect();
-    Found {
+    SpecResults {
         runs,
         equal,
         differences,
@@ -130,12 +132,17 @@ fn show(directory: &Path, name: &str, verbose: bool) {
     let found = run(directory, name, Isolation::ReadCommitted, &[]);
     let mut shown = BTreeMap::new();
     for (run, difference) in found.runs.iter().zip(&found.differences) {
-        let what = match (&run.ending, difference) {
-            (Ending::Complete, None) => continue,
-            (Ending::Complete, Some(d)) => {
-                format!("line {}\n    - {:?}\n    + {:?}", d.line, d.expected, d.got)
+        let what = match (&run.status, difference) {
+            (PermutationStatus::Complete, None) => continue,
+            (PermutationStatus::Complete, Some(d)) => {
+                format!(
+                    "line {}\n    - {:?}\n    + {:?}",
+                    d.line, d.expected, d.actual
+                )
             }
-            (Ending::Unsupported(what) | Ending::Stuck(what), _) => what.clone(),
+            (PermutationStatus::Unsupported(what) | PermutationStatus::Stuck(what), _) => {
+                what.clone()
+            }
         };
         if verbose || shown.insert(what.clone(), ()).is_none() && shown.len() < 4 {
             println!("  {name} {}: {what}", run.number);
@@ -147,9 +154,9 @@ fn show(directory: &Path, name: &str, verbose: bool) {
 
 fn speed(directory: &Path) {
     let mut times: Vec<(Duration, &str, usize)> = Vec::new();
-    for (_, name, numbers) in listed().filter(|(_, name, _)| !SLOW.contains(name)) {
+    for (_, name, numbers) in tier_entries().filter(|(_, name, _)| !SLOW.contains(name)) {
         let found = run(directory, name, Isolation::ReadCommitted, &numbers);
-        let complete = |run: &&Run| run.ending == Ending::Complete;
+        let complete = |run: &&PermutationResult| run.status == PermutationStatus::Complete;
         let complete = found.runs.iter().filter(complete).count();
         times.push((found.elapsed, name, complete));
     }
@@ -168,7 +175,7 @@ fn speed(directory: &Path) {
 }
 
 /// Permutations by number, in ranges: `1-3,7`.
-fn ranges(numbers: &[usize]) -> String {
+fn format_ranges(numbers: &[usize]) -> String {
     let mut ranges: Vec<(usize, usize)> = Vec::new();
     for &number in numbers {
         match ranges.last_mut() {
@@ -189,7 +196,7 @@ fn table(directory: &Path) {
     );
     println!("| --- | --- | --- | --- | --- | --- | --- |");
     let mut totals: BTreeMap<&str, [usize; 4]> = BTreeMap::new();
-    for (tier, name, numbers) in listed() {
+    for (tier, name, numbers) in tier_entries() {
         let total = totals.entry(tier).or_default();
         total[0] += numbers.len();
         if SLOW.contains(&name) && cfg!(debug_assertions) {
@@ -223,7 +230,7 @@ fn table(directory: &Path) {
             .iter()
             .map(|(reason, of)| match of.len() == numbers.len() {
                 true => reason.clone(),
-                false => format!("{}: {reason}", ranges(of)),
+                false => format!("{}: {reason}", format_ranges(of)),
             })
             .collect();
         println!(

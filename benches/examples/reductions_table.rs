@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use rowlock::internals::engine::database::Engine;
-use rowlock::internals::explorer::{Reductions, Survey};
+use rowlock::internals::explorer::{OutcomeSet, Reductions};
 use rowlock::internals::model::Dialect;
 use rowlock::internals::model::verdict::Limits;
-use rowlock::internals::mysql::InnoDb;
-use rowlock::internals::mysql::flavor::Flavour;
+use rowlock::internals::mysql::MySql;
+use rowlock::internals::mysql::flavor::Flavor;
 use rowlock::internals::postgres::Postgres;
 use rowlock::internals::scenarios::{Case, Scenario, Source};
 use rowlock::internals::sim::scenario::explorer;
@@ -52,27 +52,27 @@ const COLUMNS: [Reductions; 7] = [
 #[derive(Default)]
 struct Total {
     cases: usize,
-    given_up: usize,
+    abandoned: usize,
     found: [(u64, u64); COLUMNS.len()],
 }
 
-fn survey(case: &Case, reductions: Reductions) -> Option<Survey> {
+fn survey(case: &Case, reductions: Reductions) -> Option<OutcomeSet> {
     match case.database {
         Dialect::Postgres => survey_on(case, Postgres::default(), reductions),
-        Dialect::MySql => survey_on(case, InnoDb::new(Flavour::MYSQL), reductions),
-        Dialect::MariaDb => survey_on(case, InnoDb::new(Flavour::MARIADB_10_11), reductions),
+        Dialect::MySql => survey_on(case, MySql::new(Flavor::MYSQL), reductions),
+        Dialect::MariaDb => survey_on(case, MySql::new(Flavor::MARIADB_10_11), reductions),
         Dialect::Sqlite => survey_on(case, Sqlite::default(), reductions),
     }
 }
 
-fn survey_on(case: &Case, db: impl Engine, reductions: Reductions) -> Option<Survey> {
+fn survey_on(case: &Case, db: impl Engine, reductions: Reductions) -> Option<OutcomeSet> {
     let explorer = explorer(case, Box::new(db), &|_, _, _| None).ok()?;
     let limits = Limits {
         states: STATES_MAX,
         ..Limits::default()
     };
     let explorer = explorer.limits(limits).reductions(reductions);
-    let survey = explorer.survey().ok()?;
+    let survey = explorer.outcomes().ok()?;
     let mut names = survey.violated.keys();
     let limited = names.any(|name| name.starts_with("limit: "));
     (!limited).then_some(survey)
@@ -96,9 +96,9 @@ fn main() {
         {
             let total = totals.entry(case.database.to_string()).or_default();
             let all = COLUMNS.map(|reductions| survey(case, reductions));
-            let all: Option<Vec<Survey>> = all.into_iter().collect();
+            let all: Option<Vec<OutcomeSet>> = all.into_iter().collect();
             let Some(all) = all else {
-                total.given_up += 1;
+                total.abandoned += 1;
                 continue;
             };
             for (some, reductions) in all.iter().zip(COLUMNS) {
@@ -126,7 +126,7 @@ fn main() {
         let cells = cells(total.found.iter().copied());
         println!("| **{database}: {} cases** | {cells} |", total.cases);
     }
-    let given_up: usize = totals.values().map(|total| total.given_up).sum();
+    let given_up: usize = totals.values().map(|total| total.abandoned).sum();
     println!("\n{given_up} cases have more than {STATES_MAX} states, or cannot be explored so.");
 }
 

@@ -10,8 +10,8 @@ use rowlock::internals::engine::database::Engine;
 use rowlock::internals::explorer::{Control, Explorer, Reductions, Worker};
 use rowlock::internals::model::verdict::Bounds;
 use rowlock::internals::model::{DbError, Session, Value};
-use rowlock::internals::mysql::InnoDb;
-use rowlock::internals::mysql::flavor::Flavour;
+use rowlock::internals::mysql::MySql;
+use rowlock::internals::mysql::flavor::Flavor;
 use rowlock::internals::postgres::Postgres;
 use rowlock::internals::sqlite::Sqlite;
 
@@ -29,18 +29,20 @@ struct Claim {
 async fn worker(mut worker: Worker, claim: Claim) -> Result<bool, DbError> {
     let mut session = worker.session();
     if let Some(begin) = claim.begin {
-        session.exec(begin, &[]).await?;
+        session.execute(begin, &[]).await?;
     }
-    let found = session.exec(claim.find, &[]).await?;
+    let found = session.execute(claim.find, &[]).await?;
     let id: Option<Value> = found.scalar().cloned();
     if let Some(id) = &id {
-        session.exec(claim.mark, std::slice::from_ref(id)).await?;
+        session
+            .execute(claim.mark, std::slice::from_ref(id))
+            .await?;
     }
     if claim.begin.is_some() {
-        session.exec("COMMIT", &[]).await?;
+        session.execute("COMMIT", &[]).await?;
     }
     let Some(id) = id else { return Ok(false) };
-    session.exec(claim.finish, &[id]).await?;
+    session.execute(claim.finish, &[id]).await?;
     Ok(true)
 }
 
@@ -76,7 +78,7 @@ struct Case<'a> {
     rows: usize,
     crashes: u32,
     locks: bool,
-    memory: bool,
+    memoize: bool,
 }
 
 fn explore(db: impl Engine, case: Case<'_>) {
@@ -101,9 +103,9 @@ fn explore(db: impl Engine, case: Case<'_>) {
             crashes: case.crashes,
             ..Bounds::default()
         })
-        .prompt_notice()
+        .detect_crashes_immediately()
         .reductions(Reductions {
-            repeated_statements: case.memory,
+            repeated_statements: case.memoize,
             ..Reductions::ALL
         });
     let found = explorer.run_detailed(&mut |_| ControlFlow::Continue(()));
@@ -116,7 +118,7 @@ fn explore(db: impl Engine, case: Case<'_>) {
         case.rows,
         case.crashes,
         if case.locks { "with" } else { "without" },
-        if case.memory { "with" } else { "without" },
+        if case.memoize { "with" } else { "without" },
         found.exploration.verdict,
         counts.states,
         counts.transitions,
@@ -128,8 +130,8 @@ fn explore(db: impl Engine, case: Case<'_>) {
 fn run(case: Case<'_>) {
     match case.database {
         "postgres" => explore(Postgres::new(NOW), case),
-        "mysql" => explore(InnoDb::new(Flavour::MYSQL), case),
-        "mariadb" => explore(InnoDb::new(Flavour::MARIADB_10_11), case),
+        "mysql" => explore(MySql::new(Flavor::MYSQL), case),
+        "mariadb" => explore(MySql::new(Flavor::MARIADB_10_11), case),
         "sqlite" => explore(Sqlite::new(NOW), case),
         other => panic!("`{other}` is none of postgres, mysql, mariadb, sqlite"),
     }
@@ -151,7 +153,7 @@ fn main() {
             rows,
             crashes: crashes as u32,
             locks: locks > 0,
-            memory: memory > 0,
+            memoize: memory > 0,
         });
     }
     for database in ["postgres", "mysql", "mariadb", "sqlite"] {
@@ -162,7 +164,7 @@ fn main() {
                 rows: 3,
                 crashes: 1,
                 locks,
-                memory,
+                memoize: memory,
             });
         }
     }

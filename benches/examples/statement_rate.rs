@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use rowlock::internals::engine::database::{Answer, Backtrack, Database, Progress, Request};
+use rowlock::internals::engine::database::{Backtrack, Database, Progress, Request, Response};
 use rowlock::internals::model::Value;
 use rowlock::internals::postgres::Postgres;
 
@@ -20,7 +20,7 @@ fn main() {
         (3, 'ready', NULL), (4, 'ready', NULL)";
     let answer = database.submit(session, &Request::Batch(setup.into()));
     assert!(
-        matches!(answer, Progress::Done(Answer::Batch(Ok(ref batch))) if batch.error.is_none())
+        matches!(answer, Progress::Done(Response::Batch(Ok(ref batch))) if batch.error.is_none())
     );
     let mut exec = |sql: &str, args: Vec<Value>| Request::Exec(database.prepare(sql), args.into());
     let claim = exec(CLAIM, vec![Value::text("worker-1")]);
@@ -46,7 +46,7 @@ fn main() {
                 for request in &requests {
                     let progress = database.submit(session, request);
                     assert!(
-                        matches!(progress, Progress::Done(Answer::Exec(Ok(_)))),
+                        matches!(progress, Progress::Done(Response::Exec(Ok(_)))),
                         "{progress:?}"
                     );
                     if fingerprint {

@@ -29,14 +29,14 @@ pub fn queue(workers: usize, rows: usize) -> Explorer {
 
 async fn work_once(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     let mut session = worker.session();
-    session.exec("BEGIN", &[]).await?;
-    let claimed = session.exec(CLAIM, &[]).await?;
+    session.execute("BEGIN", &[]).await?;
+    let claimed = session.execute(CLAIM, &[]).await?;
     let Some(id) = claimed.scalar().cloned() else {
-        session.exec("COMMIT", &[]).await?;
+        session.execute("COMMIT", &[]).await?;
         return Ok(Control::Done);
     };
-    session.exec(FINISH, &[id]).await?;
-    session.exec("COMMIT", &[]).await?;
+    session.execute(FINISH, &[id]).await?;
+    session.execute("COMMIT", &[]).await?;
     Ok(Control::Again(()))
 }
 
@@ -57,15 +57,15 @@ pub fn queue_sql(workers: usize, rows: usize) -> Explorer {
 
 async fn four_statements(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     let mut session = worker.session();
-    session.exec("BEGIN", &[]).await?;
-    let claimed = session.exec(LOCK, &[]).await?;
+    session.execute("BEGIN", &[]).await?;
+    let claimed = session.execute(LOCK, &[]).await?;
     let Some(id) = claimed.scalar().cloned() else {
-        session.exec("COMMIT", &[]).await?;
+        session.execute("COMMIT", &[]).await?;
         return Ok(Control::Done);
     };
-    session.exec(MARK, std::slice::from_ref(&id)).await?;
-    session.exec("COMMIT", &[]).await?;
-    session.exec(FINISH, &[id]).await?;
+    session.execute(MARK, std::slice::from_ref(&id)).await?;
+    session.execute("COMMIT", &[]).await?;
+    session.execute(FINISH, &[id]).await?;
     Ok(Control::Again(()))
 }
 

@@ -28,7 +28,7 @@ pub(crate) struct Args {
 pub(crate) struct Global {
     /// When to use colour; `auto` also heeds NO_COLOR and CLICOLOR_FORCE
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
-    pub(crate) color: Colour,
+    pub(crate) color: ColorMode,
     /// Show every statement in full
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
@@ -39,7 +39,7 @@ pub(crate) struct Global {
 
 /// `--color`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Colour {
+pub(crate) enum ColorMode {
     /// If it goes to a terminal.
     Auto,
     /// Always.
@@ -73,7 +73,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// Whether its exit code answers a question about all that was given.
-    pub(crate) fn answers(&self) -> bool {
+    pub(crate) fn is_pass_fail(&self) -> bool {
         match self {
             Command::Check(_)
             | Command::Replay(_)
@@ -148,7 +148,7 @@ pub(crate) struct Check {
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
-    pub(crate) narrow: Narrow,
+    pub(crate) narrow: CaseFilter,
     /// Only this database: sim:postgres, sim:mysql, sim:mariadb, sim:sqlite (may be repeated)
     #[arg(long, value_name = "DATABASE")]
     pub(crate) on: Vec<String>,
@@ -213,7 +213,7 @@ pub(crate) struct Check {
 
 /// Which cases of a scenario are meant.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Narrow {
+pub(crate) struct CaseFilter {
     /// Only this isolation level, such as 'read committed' (may be repeated)
     #[arg(long, value_name = "LEVEL")]
     pub(crate) isolation: Vec<String>,
@@ -272,7 +272,7 @@ pub(crate) struct Replay {
     #[command(flatten)]
     pub(crate) target: Target,
     #[command(flatten)]
-    pub(crate) narrow: Narrow,
+    pub(crate) narrow: CaseFilter,
     /// Only pinned schedules with this name (may be repeated)
     #[arg(long, value_name = "NAME")]
     pub(crate) pinned: Vec<String>,
@@ -393,7 +393,7 @@ pub(crate) struct Show {
     #[arg(required = true, value_name = "FILE")]
     pub(crate) paths: Vec<PathBuf>,
     #[command(flatten)]
-    pub(crate) narrow: Narrow,
+    pub(crate) narrow: CaseFilter,
     /// Only pinned schedules with this name (may be repeated)
     #[arg(long, value_name = "NAME")]
     pub(crate) pinned: Vec<String>,

@@ -17,7 +17,7 @@ use crate::exit::Failure;
 #[derive(Clone, Debug)]
 pub(crate) struct Check {
     pub(crate) paths: Vec<PathBuf>,
-    pub(crate) narrow: Narrow,
+    pub(crate) filter: CaseFilter,
     pub(crate) limits: Limits,
     pub(crate) reductions: Reductions,
     pub(crate) seed: u64,
@@ -28,49 +28,52 @@ pub(crate) struct Check {
     /// Whether the states that random schedules meet are counted.
     pub(crate) coverage: bool,
     pub(crate) guarantees: Vec<Guarantee>,
-    pub(crate) anytime: bool,
-    pub(crate) run_by_run: bool,
+    pub(crate) iterative: bool,
+    pub(crate) dpor: bool,
     pub(crate) checkpoint: Option<Checkpoint>,
     pub(crate) jobs: usize,
     pub(crate) write_schedules: Option<PathBuf>,
     pub(crate) report: args::Report,
 }
 
-fn checkpoint(file: Option<PathBuf>, every: &str) -> Result<Option<Checkpoint>, Failure> {
+fn parse_checkpoint(file: Option<PathBuf>, every: &str) -> Result<Option<Checkpoint>, Failure> {
     let Some(file) = file else { return Ok(None) };
-    let wrong = || {
+    let invalid = || {
         Failure::Usage(format!(
             "--checkpoint-every {every}: expected 500ms, 30s or 5min"
         ))
     };
-    let every = Duration::from_millis(milliseconds(every).ok_or_else(wrong)?);
-    Ok(Some(Checkpoint { file, every }))
+    let every = Duration::from_millis(parse_milliseconds(every).ok_or_else(invalid)?);
+    Ok(Some(Checkpoint {
+        file,
+        interval: every,
+    }))
 }
 
 impl Check {
     /// Resolves the arguments.
-    pub(crate) fn of(args: args::Check) -> Result<Check, Failure> {
-        let mut narrow = Narrow::of(&args.narrow)?;
-        narrow.databases = args
+    pub(crate) fn from_args(args: args::Check) -> Result<Check, Failure> {
+        let mut filter = CaseFilter::from_args(&args.narrow)?;
+        filter.databases = args
             .on
             .iter()
-            .map(|on| simulated(on))
+            .map(|on| parse_simulated(on))
             .collect::<Result<Vec<_>, _>>()?;
         Ok(Check {
             paths: args.paths,
-            narrow,
-            limits: limits(&args.limits)?,
-            reductions: reductions(&args.reduce)?,
+            filter,
+            limits: parse_limits(&args.limits)?,
+            reductions: parse_reductions(&args.reduce)?,
             seed: args.seed,
             seeds: args.seeds,
             random: args.random,
-            strategy: strategy(&args.strategy)?,
+            strategy: parse_strategy(&args.strategy)?,
             coverage: !args.no_coverage,
-            anytime: args.anytime,
-            run_by_run: args.run_by_run,
-            checkpoint: checkpoint(args.checkpoint, &args.checkpoint_every)?,
+            iterative: args.anytime,
+            dpor: args.run_by_run,
+            checkpoint: parse_checkpoint(args.checkpoint, &args.checkpoint_every)?,
             jobs: usize::from(args.jobs),
-            guarantees: Guarantee::list(args.guarantee.as_deref().unwrap_or_default())
+            guarantees: Guarantee::parse_list(args.guarantee.as_deref().unwrap_or_default())
                 .map_err(|e| Failure::Usage(format!("--guarantee: {e}")))?,
             write_schedules: args.write_schedules,
             report: args.report,
@@ -80,22 +83,22 @@ impl Check {
 
 /// Which cases are meant; an empty list stands for all.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Narrow {
+pub(crate) struct CaseFilter {
     pub(crate) databases: Vec<Dialect>,
     pub(crate) isolations: Vec<Isolation>,
     pub(crate) variants: Vec<String>,
 }
 
-impl Narrow {
+impl CaseFilter {
     /// Resolves the arguments; every database.
-    pub(crate) fn of(args: &args::Narrow) -> Result<Narrow, Failure> {
+    pub(crate) fn from_args(args: &args::CaseFilter) -> Result<CaseFilter, Failure> {
         let isolations = args
             .isolation
             .iter()
             .map(|level| level.to_lowercase().parse())
             .collect::<Result<Vec<Isolation>, _>>()
             .map_err(|e| Failure::Usage(format!("--isolation: {e}")))?;
-        Ok(Narrow {
+        Ok(CaseFilter {
             databases: Vec::new(),
             isolations,
             variants: args.variant.clone(),
@@ -124,7 +127,7 @@ pub(crate) enum Target {
 
 impl Target {
     /// Resolves `--on`. No message repeats a URL: it may hold a password.
-    pub(crate) fn of(args: &args::Target) -> Result<Target, Failure> {
+    pub(crate) fn from_args(args: &args::Target) -> Result<Target, Failure> {
         if args.on == "sim" || args.on.strip_prefix("sim:").is_some_and(is_database) {
             return Ok(Target::Simulator);
         }
@@ -140,12 +143,12 @@ impl Target {
             return Err(Failure::Usage(message));
         }
         live.map(Target::Live).map_err(|e| {
-            let place = if url.is_some() {
+            let origin = if url.is_some() {
                 "ROWLOCK_POSTGRES_URL"
             } else {
                 "--on"
             };
-            Failure::Usage(format!("{place}: {e}"))
+            Failure::Usage(format!("{origin}: {e}"))
         })
     }
 }
@@ -159,7 +162,7 @@ fn is_database(name: &str) -> bool {
 pub(crate) struct Replay {
     pub(crate) paths: Vec<PathBuf>,
     pub(crate) target: Target,
-    pub(crate) narrow: Narrow,
+    pub(crate) filter: CaseFilter,
     pub(crate) pinned: Vec<String>,
     pub(crate) tries: u32,
     pub(crate) report: args::Report,
@@ -167,16 +170,16 @@ pub(crate) struct Replay {
 
 impl Replay {
     /// Resolves the arguments.
-    pub(crate) fn of(args: args::Replay) -> Result<Replay, Failure> {
-        let target = Target::of(&args.target)?;
-        let mut narrow = Narrow::of(&args.narrow)?;
+    pub(crate) fn from_args(args: args::Replay) -> Result<Replay, Failure> {
+        let target = Target::from_args(&args.target)?;
+        let mut filter = CaseFilter::from_args(&args.narrow)?;
         if let Target::Live(live) = &target {
-            narrow.databases = vec![live.dialect()];
+            filter.databases = vec![live.dialect()];
         }
         Ok(Replay {
             paths: args.paths,
             target,
-            narrow,
+            filter,
             pinned: args.pinned,
             tries: args.tries.max(1),
             report: args.report,
@@ -202,7 +205,7 @@ pub(crate) struct Spec {
 
 impl Spec {
     /// Resolves the arguments.
-    pub(crate) fn of(args: args::Spec) -> Result<Spec, Failure> {
+    pub(crate) fn from_args(args: args::Spec) -> Result<Spec, Failure> {
         let level = |level: &String| level.to_lowercase().parse();
         let isolation = args.isolation.as_ref().map(level).transpose();
         let against = args.against.map(|on| args::Target {
@@ -211,15 +214,15 @@ impl Spec {
         });
         Ok(Spec {
             paths: args.paths,
-            target: Target::of(&args.target)?,
+            target: Target::from_args(&args.target)?,
             isolation: isolation.map_err(|e| Failure::Usage(format!("--isolation: {e}")))?,
             expected: args.expected,
-            against: against.map(|args| Target::of(&args)).transpose()?,
+            against: against.map(|args| Target::from_args(&args)).transpose()?,
             tries: args.tries.max(1),
             permutations: args
                 .permutations
                 .iter()
-                .map(|text| numbers(text))
+                .map(|text| parse_range(text))
                 .collect::<Result<_, _>>()?,
             format: args.format,
         })
@@ -227,7 +230,7 @@ impl Spec {
 }
 
 /// `7` or `3-5`.
-fn numbers(text: &str) -> Result<std::ops::RangeInclusive<usize>, Failure> {
+fn parse_range(text: &str) -> Result<std::ops::RangeInclusive<usize>, Failure> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.trim().parse(), last.trim().parse()) {
         (Ok(first), Ok(last)) if 1 <= first && first <= last => Ok(first..=last),
@@ -238,7 +241,7 @@ fn numbers(text: &str) -> Result<std::ops::RangeInclusive<usize>, Failure> {
 }
 
 /// `sim:postgres` as a database.
-fn simulated(on: &str) -> Result<Dialect, Failure> {
+fn parse_simulated(on: &str) -> Result<Dialect, Failure> {
     let Some(name) = on.strip_prefix("sim:") else {
         return Err(Failure::Usage(format!(
             "--on {on}: `check` explores simulated databases, such as sim:postgres; for a live \
@@ -250,8 +253,8 @@ fn simulated(on: &str) -> Result<Dialect, Failure> {
 }
 
 /// `uniform`, `pct`, `pct:5`, `pos` or `urw`.
-fn strategy(name: &str) -> Result<Strategy, Failure> {
-    let wrong = || {
+fn parse_strategy(name: &str) -> Result<Strategy, Failure> {
+    let invalid = || {
         Failure::Usage(format!(
             "--strategy {name}: expected uniform, pct, pct:DEPTH (1 or more), pos or urw"
         ))
@@ -266,14 +269,14 @@ fn strategy(name: &str) -> Result<Strategy, Failure> {
                 .parse()
                 .ok()
                 .filter(|depth| *depth > 0)
-                .ok_or_else(wrong)?,
+                .ok_or_else(invalid)?,
         },
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     })
 }
 
 /// `all`, `none`, or a list.
-fn reductions(list: &str) -> Result<Reductions, Failure> {
+fn parse_reductions(list: &str) -> Result<Reductions, Failure> {
     let mut on = Reductions::NONE;
     for name in list.split(',').filter(|_| list != "none") {
         match name.trim() {
@@ -302,17 +305,17 @@ fn reductions(list: &str) -> Result<Reductions, Failure> {
 }
 
 /// The limits, with the defaults of [`Limits`] where nothing is said.
-fn limits(args: &args::Limits) -> Result<Limits, Failure> {
+fn parse_limits(args: &args::Limits) -> Result<Limits, Failure> {
     let mut limits = Limits::default();
     if let Some(states) = args.max_states {
         limits.states = states;
     }
     if let Some(memory) = &args.max_memory {
-        limits.memory_bytes = bytes(memory)
+        limits.memory_bytes = parse_bytes(memory)
             .ok_or_else(|| Failure::Usage(format!("--max-memory {memory}: expected 512M or 8G")))?;
     }
     if let Some(time) = &args.max_time {
-        limits.time_ms = milliseconds(time).ok_or_else(|| {
+        limits.time_ms = parse_milliseconds(time).ok_or_else(|| {
             Failure::Usage(format!("--max-time {time}: expected 500ms, 30s or 5min"))
         })?;
     }
@@ -323,7 +326,7 @@ fn limits(args: &args::Limits) -> Result<Limits, Failure> {
 }
 
 /// `8G`, `512M`, `64K` or plain bytes; powers of 1024.
-fn bytes(text: &str) -> Option<u64> {
+fn parse_bytes(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit: u64 = match text[digits.len()..].to_ascii_uppercase().as_str() {
         "" | "B" => 1,
@@ -336,7 +339,7 @@ fn bytes(text: &str) -> Option<u64> {
 }
 
 /// `500ms`, `30s`, `5min`, `1h`.
-fn milliseconds(text: &str) -> Option<u64> {
+fn parse_milliseconds(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit: u64 = match &text[digits.len()..] {
         "ms" => 1,
@@ -354,51 +357,60 @@ mod tests {
 
     #[test]
     fn units() {
-        assert_eq!(bytes("512M"), Some(512 << 20));
-        assert_eq!(bytes("7"), Some(7));
-        assert_eq!(bytes("many"), None);
-        assert_eq!(bytes("99999999999G"), None);
-        assert_eq!(milliseconds("5min"), Some(300_000));
-        assert_eq!(milliseconds("5"), None);
+        assert_eq!(parse_bytes("512M"), Some(512 << 20));
+        assert_eq!(parse_bytes("7"), Some(7));
+        assert_eq!(parse_bytes("many"), None);
+        assert_eq!(parse_bytes("99999999999G"), None);
+        assert_eq!(parse_milliseconds("5min"), Some(300_000));
+        assert_eq!(parse_milliseconds("5"), None);
     }
 
     #[test]
     fn reductions_by_name() {
-        assert_eq!(reductions("all").ok(), Some(Reductions::ALL));
-        assert_eq!(reductions("none").ok(), Some(Reductions::NONE));
+        assert_eq!(parse_reductions("all").ok(), Some(Reductions::ALL));
+        assert_eq!(parse_reductions("none").ok(), Some(Reductions::NONE));
         let some = Reductions {
             sleep_sets: true,
             invisible_steps: true,
             ..Reductions::NONE
         };
-        assert_eq!(reductions("sleep-sets, invisible-steps").ok(), Some(some));
+        assert_eq!(
+            parse_reductions("sleep-sets, invisible-steps").ok(),
+            Some(some)
+        );
         let more = Reductions {
             relative_times: true,
             ..Reductions::ALL
         };
-        assert_eq!(reductions("all,relative-times").ok(), Some(more));
-        assert!(matches!(reductions("sleep"), Err(Failure::Usage(_))));
+        assert_eq!(parse_reductions("all,relative-times").ok(), Some(more));
+        assert!(matches!(parse_reductions("sleep"), Err(Failure::Usage(_))));
     }
 
     #[test]
     fn strategies_by_name() {
-        assert_eq!(strategy("pct").ok(), Some(Strategy::Pct { depth: 3 }));
-        assert_eq!(strategy("pct:5").ok(), Some(Strategy::Pct { depth: 5 }));
-        assert!(strategy("pct:0").is_err());
-        assert!(strategy("pos:5").is_err());
+        assert_eq!(parse_strategy("pct").ok(), Some(Strategy::Pct { depth: 3 }));
+        assert_eq!(
+            parse_strategy("pct:5").ok(),
+            Some(Strategy::Pct { depth: 5 })
+        );
+        assert!(parse_strategy("pct:0").is_err());
+        assert!(parse_strategy("pos:5").is_err());
     }
 
     #[test]
-    fn a_live_target_is_no_target_of_check() {
-        assert!(matches!(simulated("sim:postgres"), Ok(Dialect::Postgres)));
-        let Err(Failure::Usage(message)) = simulated("postgres") else {
+    fn check_rejects_live_target() {
+        assert!(matches!(
+            parse_simulated("sim:postgres"),
+            Ok(Dialect::Postgres)
+        ));
+        let Err(Failure::Usage(message)) = parse_simulated("postgres") else {
             panic!("accepted");
         };
         assert!(message.contains("rowlock replay"), "{message}");
     }
 
     #[test]
-    fn no_message_repeats_a_password() {
+    fn errors_do_not_leak_passwords() {
         for on in [
             "oracle://me:s3cret@db/x",
             "mysql://me:s3cret@:x",
@@ -410,26 +422,26 @@ mod tests {
                 on: on.to_owned(),
                 postgres_url: None,
             };
-            let message = format!("{:?}", Target::of(&args).unwrap_err());
+            let message = format!("{:?}", Target::from_args(&args).unwrap_err());
             assert!(!message.contains("s3cret"), "{message}");
             let args = args::Target {
                 on: "postgres".to_owned(),
                 postgres_url: Some(on.to_owned()),
             };
-            let message = format!("{:?}", Target::of(&args).unwrap_err());
+            let message = format!("{:?}", Target::from_args(&args).unwrap_err());
             assert!(!message.contains("s3cret"), "{message}");
         }
     }
 
     #[test]
-    fn nothing_said_means_everything() {
-        let narrow = Narrow::default();
-        assert!(narrow.includes("", Dialect::Sqlite, Isolation::Serializable));
-        let narrow = Narrow {
+    fn empty_filter_matches_everything() {
+        let filter = CaseFilter::default();
+        assert!(filter.includes("", Dialect::Sqlite, Isolation::Serializable));
+        let filter = CaseFilter {
             variants: vec!["fixed".into()],
-            ..Narrow::default()
+            ..CaseFilter::default()
         };
-        assert!(!narrow.includes("", Dialect::Sqlite, Isolation::Serializable));
-        assert!(narrow.includes("fixed", Dialect::Sqlite, Isolation::Serializable));
+        assert!(!filter.includes("", Dialect::Sqlite, Isolation::Serializable));
+        assert!(filter.includes("fixed", Dialect::Sqlite, Isolation::Serializable));
     }
 }

@@ -9,13 +9,13 @@ use rowlock::internals::reports::Diagnostic;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exit {
     /// Every expectation was met; every replay confirmed.
-    Met = 0,
+    Passed = 0,
     /// A property is violated or another expectation is not met; a replay differs.
-    NotMet = 1,
+    Failed = 1,
     /// The command line or a file is wrong.
     Usage = 2,
     /// The question was not answered: a limit was hit, or nothing contended.
-    Open = 3,
+    Inconclusive = 3,
     /// A server cannot be reached, started or used.
     Environment = 4,
 }
@@ -23,16 +23,16 @@ pub(crate) enum Exit {
 impl Exit {
     /// The exit of two parts of a run: the one that says more. A wrong file or a missing server
     /// outweighs what was found with the rest, and a violation outweighs an open question.
-    pub(crate) fn and(self, other: Exit) -> Exit {
-        const WEIGHT: [Exit; 5] = [
+    pub(crate) fn combine(self, other: Exit) -> Exit {
+        const BY_SEVERITY: [Exit; 5] = [
             Exit::Usage,
             Exit::Environment,
-            Exit::NotMet,
-            Exit::Open,
-            Exit::Met,
+            Exit::Failed,
+            Exit::Inconclusive,
+            Exit::Passed,
         ];
-        let heavier = WEIGHT.into_iter().find(|e| *e == self || *e == other);
-        heavier.unwrap_or(self)
+        let most_severe = BY_SEVERITY.into_iter().find(|e| *e == self || *e == other);
+        most_severe.unwrap_or(self)
     }
 
     /// For the operating system.
@@ -67,7 +67,7 @@ impl Failure {
         match self {
             Failure::Usage(_) | Failure::Files(_) => Exit::Usage,
             Failure::Environment(_) | Failure::Io(_) => Exit::Environment,
-            Failure::BrokenPipe => Exit::Met,
+            Failure::BrokenPipe => Exit::Passed,
         }
     }
 }

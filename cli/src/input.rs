@@ -17,24 +17,27 @@ use crate::exit::Failure;
 ///
 /// # Errors
 /// Every problem of every file; nothing is run if one of them is wrong.
-pub(crate) fn scenarios(paths: &[PathBuf], levels: &[Isolation]) -> Result<Vec<Scenario>, Failure> {
+pub(crate) fn load_scenarios(
+    paths: &[PathBuf],
+    levels: &[Isolation],
+) -> Result<Vec<Scenario>, Failure> {
     let mut problems = Vec::new();
     let mut scenarios = Vec::new();
     let default = [default_isolation(Dialect::Postgres)];
     let levels = if levels.is_empty() { &default } else { levels };
     let read = |file: &Path, source| match file.extension().is_some_and(|e| e == "spec") {
-        true => Scenario::of_spec(source, levels),
+        true => Scenario::from_spec(source, levels),
         false => Scenario::parse(source),
     };
-    for file in files(paths, &["toml", "spec"])? {
-        match source(&file).map(|source| read(&file, source)) {
+    for file in expand_paths(paths, &["toml", "spec"])? {
+        match read_source(&file).map(|source| read(&file, source)) {
             Ok(Ok(scenario)) => scenarios.push(scenario),
             Ok(Err(error)) if is_schedule(&error.source) => {
-                let what =
+                let message =
                     "a schedule, not a scenario: `rowlock replay` runs it, `rowlock show` draws it";
                 problems.push(Diagnostic::file(
                     error.source.path.to_string(),
-                    what.to_owned(),
+                    message.to_owned(),
                 ));
             }
             Ok(Err(error)) => problems.extend(diagnostics(&error)),
@@ -52,11 +55,11 @@ pub(crate) fn scenarios(paths: &[PathBuf], levels: &[Isolation]) -> Result<Vec<S
 ///
 /// # Errors
 /// Every problem of every file; nothing is run if one of them is wrong.
-pub(crate) fn specs(paths: &[PathBuf]) -> Result<Vec<(Source, Spec)>, Failure> {
+pub(crate) fn load_specs(paths: &[PathBuf]) -> Result<Vec<(Source, Spec)>, Failure> {
     let mut problems = Vec::new();
     let mut specs = Vec::new();
-    for file in files(paths, &["spec"])? {
-        match source(&file) {
+    for file in expand_paths(paths, &["spec"])? {
+        match read_source(&file) {
             Ok(source) => match Spec::parse(&source) {
                 Ok(spec) => specs.push((source, spec)),
                 Err(error) => problems.extend(diagnostics(&error)),
@@ -73,7 +76,7 @@ pub(crate) fn specs(paths: &[PathBuf]) -> Result<Vec<(Source, Spec)>, Failure> {
 
 /// A file with schedules.
 #[derive(Debug)]
-pub(crate) enum Loaded {
+pub(crate) enum InputFile {
     /// A scenario, for its pinned schedules.
     Scenario(Box<Scenario>),
     /// A schedule file, with its path.
@@ -84,11 +87,11 @@ pub(crate) enum Loaded {
 ///
 /// # Errors
 /// Every problem of every file; nothing is run if one of them is wrong.
-pub(crate) fn schedules(paths: &[PathBuf]) -> Result<Vec<Loaded>, Failure> {
+pub(crate) fn load_schedules(paths: &[PathBuf]) -> Result<Vec<InputFile>, Failure> {
     let mut problems = Vec::new();
     let mut loaded = Vec::new();
-    for file in files(paths, &["toml", "schedule"])? {
-        match source(&file).map(load) {
+    for file in expand_paths(paths, &["toml", "schedule"])? {
+        match read_source(&file).map(load) {
             Ok(Ok(file)) => loaded.push(file),
             Ok(Err(error)) => problems.extend(diagnostics(&error)),
             Err(problem) => problems.push(*problem),
@@ -107,17 +110,17 @@ fn is_schedule(source: &Source) -> bool {
     source.text.starts_with("rowlock schedule") || source.path.ends_with(".schedule")
 }
 
-fn load(source: Source) -> Result<Loaded, FileError> {
+fn load(source: Source) -> Result<InputFile, FileError> {
     if is_schedule(&source) {
         let path = source.path.to_string();
         let file = ScheduleFile::parse(source)?;
-        return Ok(Loaded::Schedule(path, Box::new(file)));
+        return Ok(InputFile::Schedule(path, Box::new(file)));
     }
-    Ok(Loaded::Scenario(Box::new(Scenario::parse(source)?)))
+    Ok(InputFile::Scenario(Box::new(Scenario::parse(source)?)))
 }
 
 /// The files that `paths` name; of a directory those with one of `extensions`, sorted.
-fn files(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, Failure> {
+fn expand_paths(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, Failure> {
     let mut out = Vec::new();
     for path in paths {
         if !path.is_dir() {
@@ -125,10 +128,10 @@ fn files(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, Failure
             continue;
         }
         let before = out.len();
-        search(path, extensions, &mut out).map_err(|e| unreadable(path, &e))?;
+        collect_files(path, extensions, &mut out).map_err(|e| unreadable(path, &e))?;
         if out.len() == before {
-            let what = format!("no file *.{} in here", extensions.join(" or *."));
-            let none = Diagnostic::file(path.display().to_string(), what);
+            let message = format!("no file *.{} in here", extensions.join(" or *."));
+            let none = Diagnostic::file(path.display().to_string(), message);
             return Err(Failure::Files(vec![none]));
         }
     }
@@ -137,7 +140,11 @@ fn files(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, Failure
 
 /// Adds the files in a directory and below it. Manifests of cargo are none; hidden directories
 /// and `target` are passed over.
-fn search(directory: &Path, extensions: &[&str], out: &mut Vec<PathBuf>) -> std::io::Result<()> {
+fn collect_files(
+    directory: &Path,
+    extensions: &[&str],
+    out: &mut Vec<PathBuf>,
+) -> std::io::Result<()> {
     let entries: std::io::Result<Vec<PathBuf>> = fs::read_dir(directory)?
         .map(|entry| Ok(entry?.path()))
         .collect();
@@ -147,7 +154,7 @@ fn search(directory: &Path, extensions: &[&str], out: &mut Vec<PathBuf>) -> std:
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_dir() {
             if !name.starts_with('.') && name != "target" {
-                search(&path, extensions, out)?;
+                collect_files(&path, extensions, out)?;
             }
         } else if name != "Cargo.toml"
             && path
@@ -161,7 +168,7 @@ fn search(directory: &Path, extensions: &[&str], out: &mut Vec<PathBuf>) -> std:
 }
 
 /// Reads one file.
-pub(crate) fn source(file: &Path) -> Result<Source, Box<Diagnostic>> {
+pub(crate) fn read_source(file: &Path) -> Result<Source, Box<Diagnostic>> {
     let path = file.display().to_string();
     match fs::read_to_string(file) {
         Ok(text) => Ok(Source::new(path, text)),

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 /// What a shell reports of a program that Ctrl-C ended.
-const ENDED_BY_CTRL_C: i32 = 130;
+const SIGINT_EXIT_CODE: i32 = 130;
 
-static ASKED: AtomicBool = AtomicBool::new(false);
+static REQUESTED: AtomicBool = AtomicBool::new(false);
 
 /// Listens from now on. Without a listener Ctrl-C ends the program, as ever.
-pub(crate) fn listen() {
+pub(crate) fn install_handler() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build();
@@ -18,16 +18,16 @@ pub(crate) fn listen() {
     thread::spawn(move || {
         runtime.block_on(async {
             if tokio::signal::ctrl_c().await.is_ok() {
-                ASKED.store(true, Ordering::Relaxed);
+                REQUESTED.store(true, Ordering::Relaxed);
             }
             if tokio::signal::ctrl_c().await.is_ok() {
-                std::process::exit(ENDED_BY_CTRL_C);
+                std::process::exit(SIGINT_EXIT_CODE);
             }
         });
     });
 }
 
 /// Whether somebody asked for the end.
-pub(crate) fn asked() -> bool {
-    ASKED.load(Ordering::Relaxed)
+pub(crate) fn is_requested() -> bool {
+    REQUESTED.load(Ordering::Relaxed)
 }

@@ -17,13 +17,13 @@ mod scripts;
 fn main() -> ExitCode {
     let args = args::Args::parse();
     let output = output::Output::new(&args.global);
-    let answers = args.command.answers();
+    let has_verdict = args.command.is_pass_fail();
     match run(args, &output) {
         Ok(exit) => exit.code(),
         // Who reads the first lines of a list has what they want; of a check they don't know the end.
-        Err(exit::Failure::BrokenPipe) if answers => exit::Exit::Open.code(),
+        Err(exit::Failure::BrokenPipe) if has_verdict => exit::Exit::Inconclusive.code(),
         Err(failure) => {
-            output.failure(&failure);
+            output.report_failure(&failure);
             failure.exit().code()
         }
     }
@@ -32,15 +32,17 @@ fn main() -> ExitCode {
 /// Carries out one command.
 fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, exit::Failure> {
     match args.command {
-        args::Command::Check(args) => command::check::run(config::Check::of(args)?, output),
+        args::Command::Check(args) => command::check::run(config::Check::from_args(args)?, output),
         args::Command::Servers(args) => command::servers::run(args.start, output),
         args::Command::Show(args) => command::show::run(&args, output),
-        args::Command::Replay(args) => command::replay::run(config::Replay::of(args)?, output),
+        args::Command::Replay(args) => {
+            command::replay::run(config::Replay::from_args(args)?, output)
+        }
         args::Command::Mirror(args) => {
-            command::mirror::run(config::Replay::of(args.replay)?, output)
+            command::mirror::run(config::Replay::from_args(args.replay)?, output)
         }
         args::Command::Mysqltest(args) => command::mysqltest::run(args, output),
-        args::Command::Spec(args) => command::spec::run(&config::Spec::of(args)?, output),
+        args::Command::Spec(args) => command::spec::run(&config::Spec::from_args(args)?, output),
         args::Command::Bench(args::Bench::Claims(args)) => command::bench::run(&args, output),
         args::Command::List(args) => command::list::run(&args.paths, output),
     }

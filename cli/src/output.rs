@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use anstream::{AutoStream, ColorChoice};
 use indicatif::{ProgressBar, ProgressStyle};
-use rowlock::internals::reports::layout::{counted, grouped};
+use rowlock::internals::reports::layout::{pluralize, with_separators};
 use rowlock::internals::reports::style::paint;
-use rowlock::internals::reports::{Manner, Palette};
+use rowlock::internals::reports::{Palette, RenderOptions};
 
 use rowlock::internals::explorer::Progress;
 
-use crate::args::{Colour, Global};
+use crate::args::{ColorMode, Global};
 use crate::exit::Failure;
 
 /// The width used where there is no terminal to ask.
@@ -22,30 +22,30 @@ const WIDTH_WITHOUT_TERMINAL: usize = 100;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     /// For results on standard output.
-    pub(crate) manner: Manner,
+    pub(crate) render_options: RenderOptions,
     /// Whether a progress line may be drawn.
-    pub(crate) progress: bool,
+    pub(crate) show_progress: bool,
     /// Colour on standard error.
-    colour_errors: bool,
+    color_errors: bool,
 }
 
 impl Output {
     /// Looks at the terminal and the environment once.
     pub(crate) fn new(global: &Global) -> Output {
-        let colour_output = wanted(global.color, || AutoStream::choice(&io::stdout()));
+        let color_output = use_color(global.color, || AutoStream::choice(&io::stdout()));
         let width = terminal_size::terminal_size_of(io::stdout()).map(|(w, _)| usize::from(w.0));
         Output {
-            manner: Manner {
+            render_options: RenderOptions {
                 width: width.unwrap_or(WIDTH_WITHOUT_TERMINAL).clamp(40, 200),
-                palette: if colour_output {
-                    Palette::coloured()
+                palette: if color_output {
+                    Palette::colored()
                 } else {
                     Palette::plain()
                 },
                 verbose: global.verbose,
             },
-            progress: !global.quiet && io::stderr().is_terminal(),
-            colour_errors: wanted(global.color, || AutoStream::choice(&io::stderr())),
+            show_progress: !global.quiet && io::stderr().is_terminal(),
+            color_errors: use_color(global.color, || AutoStream::choice(&io::stderr())),
         }
     }
 
@@ -63,17 +63,17 @@ impl Output {
     }
 
     /// Says on standard error why a command could not do its work.
-    pub(crate) fn failure(&self, failure: &Failure) {
+    pub(crate) fn report_failure(&self, failure: &Failure) {
         match failure {
             Failure::BrokenPipe => {}
             Failure::Files(problems) => {
                 for problem in problems {
-                    self.error_line(&problem.render(self.colour_errors, self.manner.width));
+                    self.error_line(&problem.render(self.color_errors, self.render_options.width));
                 }
             }
             other => {
-                let palette = if self.colour_errors {
-                    Palette::coloured()
+                let palette = if self.color_errors {
+                    Palette::colored()
                 } else {
                     Palette::plain()
                 };
@@ -88,28 +88,28 @@ impl Output {
     }
 }
 
-fn wanted(colour: Colour, auto: impl FnOnce() -> ColorChoice) -> bool {
-    match colour {
-        Colour::Always => true,
-        Colour::Never => false,
-        Colour::Auto => auto() != ColorChoice::Never,
+fn use_color(color: ColorMode, auto: impl FnOnce() -> ColorChoice) -> bool {
+    match color {
+        ColorMode::Always => true,
+        ColorMode::Never => false,
+        ColorMode::Auto => auto() != ColorChoice::Never,
     }
 }
 
 /// Drawn anew at most so often.
-const REDRAW: Duration = Duration::from_millis(100);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A line on standard error that says how far a long search is. Silent where nobody would see it.
 #[derive(Debug)]
 pub(crate) struct ProgressLine {
     bar: Option<ProgressBar>,
-    drawn: Cell<Duration>,
+    last_drawn: Cell<Duration>,
 }
 
 impl ProgressLine {
     /// A line for the case `name`.
     pub(crate) fn new(output: &Output, name: &str) -> ProgressLine {
-        let bar = output.progress.then(|| {
+        let bar = output.show_progress.then(|| {
             let bar = ProgressBar::new_spinner();
             bar.set_prefix(name.to_owned());
             // The template is a constant of this program.
@@ -120,7 +120,7 @@ impl ProgressLine {
         });
         ProgressLine {
             bar,
-            drawn: Cell::new(Duration::ZERO),
+            last_drawn: Cell::new(Duration::ZERO),
         }
     }
 
@@ -128,27 +128,27 @@ impl ProgressLine {
     pub(crate) fn silent() -> ProgressLine {
         ProgressLine {
             bar: None,
-            drawn: Cell::new(Duration::ZERO),
+            last_drawn: Cell::new(Duration::ZERO),
         }
     }
 
     /// Shows how far the search is.
     pub(crate) fn update(&self, progress: &Progress, elapsed: Duration) {
         let Some(bar) = &self.bar else { return };
-        if elapsed.saturating_sub(self.drawn.get()) < REDRAW {
+        if elapsed.saturating_sub(self.last_drawn.get()) < REDRAW_INTERVAL {
             return;
         }
-        self.drawn.set(elapsed);
+        self.last_drawn.set(elapsed);
         let rate = progress.transitions as f64 / elapsed.as_secs_f64().max(0.001);
         let mut message = format!(
             "{}, {} steps/s, depth {}, {} MiB",
-            counted(progress.states, "state"),
-            grouped(rate as u64),
+            pluralize(progress.states, "state"),
+            with_separators(rate as u64),
             progress.depth,
             progress.memory_bytes >> 20,
         );
         if progress.executions > 0 {
-            message = format!("{}, {message}", counted(progress.executions, "run"));
+            message = format!("{}, {message}", pluralize(progress.executions, "run"));
         }
         bar.set_message(message);
         bar.tick();

@@ -3,27 +3,27 @@
 use rowlock::internals::model::ErrorClass;
 use rowlock::internals::reports::{Case as Named, Diagnostic};
 use rowlock::internals::scenarios::pinned::Pinned;
-use rowlock::internals::scenarios::replay::{ReplayError, Script};
+use rowlock::internals::scenarios::replay::{ReplayError, ReplaySource};
 use rowlock::internals::scenarios::{Case, Scenario};
 
-use crate::config::Narrow;
+use crate::config::CaseFilter;
 use crate::exit::Failure;
-use crate::input::Loaded;
+use crate::input::InputFile;
 
 /// One of them.
-pub(crate) struct Item<'a> {
+pub(crate) struct ReplayItem<'a> {
     /// What it belongs to.
     pub(crate) case: Named,
     /// The name of the pinned schedule, or `schedule`.
     pub(crate) name: String,
     /// What is run.
-    pub(crate) script: Script<'a>,
+    pub(crate) script: ReplaySource<'a>,
     /// The scenario, for places in it.
     scenario: Option<(&'a Scenario, &'a Case)>,
 }
 
 /// The name that reports use for a case.
-pub(crate) fn named(scenario: &Scenario, case: &Case) -> Named {
+pub(crate) fn report_case(scenario: &Scenario, case: &Case) -> Named {
     Named {
         file: scenario.source.path.to_string(),
         title: scenario.title.to_string(),
@@ -35,20 +35,24 @@ pub(crate) fn named(scenario: &Scenario, case: &Case) -> Named {
 }
 
 /// The schedules that are meant.
-pub(crate) fn items<'a>(loaded: &'a [Loaded], narrow: &Narrow, names: &[String]) -> Vec<Item<'a>> {
+pub(crate) fn select_items<'a>(
+    loaded: &'a [InputFile],
+    filter: &CaseFilter,
+    names: &[String],
+) -> Vec<ReplayItem<'a>> {
     let mut items = Vec::new();
     for file in loaded {
         match file {
-            Loaded::Scenario(scenario) => {
+            InputFile::Scenario(scenario) => {
                 for case in &scenario.cases {
-                    if narrow.includes(&case.variant, case.database, case.isolation) {
-                        items.extend(pinned(scenario, case, names));
+                    if filter.includes(&case.variant, case.database, case.isolation) {
+                        items.extend(pinned_items(scenario, case, names));
                     }
                 }
             }
-            Loaded::Schedule(path, file) => {
-                if narrow.includes(&file.variant, file.database, file.isolation) {
-                    items.push(Item {
+            InputFile::Schedule(path, file) => {
+                if filter.includes(&file.variant, file.database, file.isolation) {
+                    items.push(ReplayItem {
                         case: Named {
                             file: path.clone(),
                             title: file.title.to_string(),
@@ -58,7 +62,7 @@ pub(crate) fn items<'a>(loaded: &'a [Loaded], narrow: &Narrow, names: &[String])
                             seed: None,
                         },
                         name: "schedule".to_owned(),
-                        script: Script::File(file),
+                        script: ReplaySource::File(file),
                         scenario: None,
                     });
                 }
@@ -69,41 +73,43 @@ pub(crate) fn items<'a>(loaded: &'a [Loaded], narrow: &Narrow, names: &[String])
 }
 
 /// The pinned schedules of a case, those with one of `names` if there are any.
-pub(crate) fn pinned<'a>(
+pub(crate) fn pinned_items<'a>(
     scenario: &'a Scenario,
     case: &'a Case,
     names: &[String],
-) -> Vec<Item<'a>> {
-    let wanted = |p: &&Pinned| names.is_empty() || names.iter().any(|name| **name == *p.name);
-    let pinned = case.pinned.iter().filter(wanted);
+) -> Vec<ReplayItem<'a>> {
+    let is_selected = |p: &&Pinned| names.is_empty() || names.iter().any(|name| **name == *p.name);
+    let pinned = case.pinned.iter().filter(is_selected);
     pinned
-        .map(|pinned| Item {
-            case: named(scenario, case),
+        .map(|pinned| ReplayItem {
+            case: report_case(scenario, case),
             name: pinned.name.to_string(),
-            script: Script::Pinned(case, pinned),
+            script: ReplaySource::Pinned(case, pinned),
             scenario: Some((scenario, case)),
         })
         .collect()
 }
 
 /// Why a schedule could not be run.
-pub(crate) enum Trouble {
+pub(crate) enum ReplayFailure {
     /// The server cannot be used any more.
     Fatal(Failure),
     /// The simulator does not model something.
     Unsupported(Diagnostic),
     /// The file is wrong.
-    Wrong(Diagnostic),
+    Invalid(Diagnostic),
 }
 
-impl Item<'_> {
+impl ReplayItem<'_> {
     /// What to say about an error, at its place in the file as far as that is known.
-    pub(crate) fn trouble(&self, error: ReplayError) -> Trouble {
+    pub(crate) fn classify_error(&self, error: ReplayError) -> ReplayFailure {
         let title = format!("{}: {error}", self.name);
         let mut diagnostic = Diagnostic::file(self.case.file.clone(), title);
         match error {
-            ReplayError::Stage(error) => Trouble::Fatal(Failure::Environment(error.message)),
-            ReplayError::Refused { error, .. } => {
+            ReplayError::Harness(error) => {
+                ReplayFailure::Fatal(Failure::Environment(error.message))
+            }
+            ReplayError::ScriptFailed { error, .. } => {
                 if let (Some((scenario, case)), Some(at)) = (self.scenario, error.position)
                     && let Some(setup) = &case.setup
                 {
@@ -111,12 +117,14 @@ impl Item<'_> {
                     diagnostic.span = Some(setup.locate(at..at + 1));
                 }
                 match error.class {
-                    ErrorClass::Unsupported => Trouble::Unsupported(diagnostic),
-                    _ => Trouble::Wrong(diagnostic),
+                    ErrorClass::Unsupported => ReplayFailure::Unsupported(diagnostic),
+                    _ => ReplayFailure::Invalid(diagnostic),
                 }
             }
-            ReplayError::Impossible(_) => Trouble::Unsupported(diagnostic),
-            ReplayError::Expression(_) | ReplayError::Schedule { .. } => Trouble::Wrong(diagnostic),
+            ReplayError::Impossible(_) => ReplayFailure::Unsupported(diagnostic),
+            ReplayError::Expression(_) | ReplayError::Schedule { .. } => {
+                ReplayFailure::Invalid(diagnostic)
+            }
         }
     }
 }

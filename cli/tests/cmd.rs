@@ -50,10 +50,10 @@ fn a_written_schedule_can_be_replayed_and_shown() {
     let replayed = rowlock(&["replay", &file, "--on", "sim"]);
     assert!(replayed.status.success(), "{replayed:?}");
     let shown = rowlock(&["show", &file]);
-    let lanes = String::from_utf8(shown.stdout).expect("text");
+    let timeline = String::from_utf8(shown.stdout).expect("text");
     assert!(
-        lanes.contains("worker-1") && lanes.contains("worker-2"),
-        "{lanes}"
+        timeline.contains("worker-1") && timeline.contains("worker-2"),
+        "{timeline}"
     );
 }
 
@@ -70,7 +70,7 @@ fn a_finding_in_an_isolation_spec_can_be_replayed() {
 }
 
 /// The exit code of a command whose output nobody reads.
-fn unread(command: &str) -> Option<i32> {
+fn exit_code_with_closed_stdout(command: &str) -> Option<i32> {
     let mut child = Command::new(env!("CARGO_BIN_EXE_rowlock"))
         .args([command, "."])
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cmd/check.in"))
@@ -83,9 +83,13 @@ fn unread(command: &str) -> Option<i32> {
 }
 
 #[test]
-fn nobody_reading_is_no_failure_and_no_success_either() {
-    assert_eq!(unread("list"), Some(0));
-    assert_eq!(unread("check"), Some(3), "not everything was checked");
+fn closed_stdout_is_neither_an_error_nor_a_pass() {
+    assert_eq!(exit_code_with_closed_stdout("list"), Some(0));
+    assert_eq!(
+        exit_code_with_closed_stdout("check"),
+        Some(3),
+        "not everything was checked"
+    );
 }
 
 /// An empty directory for one test.

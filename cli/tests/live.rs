@@ -21,8 +21,11 @@ type TestResult = Result<(), Failed>;
 type Test = (&'static str, fn() -> TestResult);
 
 const TESTS: [Test; 3] = [
-    ("a_database_that_is_not_disposable_is_left_alone", refuses),
-    ("servers_starts_them", starts),
+    (
+        "a_database_that_is_not_disposable_is_left_alone",
+        rejects_non_disposable_database,
+    ),
+    ("servers_starts_them", starts_servers),
     ("plans_of_claims_are_the_servers", plans),
 ];
 
@@ -51,8 +54,8 @@ fn main() {
         .into_iter()
         .map(|(name, test)| Trial::test(format!("postgres::{name}"), test).with_ignored_flag(true));
     let of_all = DATABASES.into_iter().flat_map(|(dialect, name)| {
-        let confirms = move || confirms(name);
-        let agrees = move || agrees(name);
+        let confirms = move || replay_confirms_violations(name);
+        let agrees = move || mirror_agrees(name);
         let test = "what_check_finds_replay_confirms";
         let confirms = Trial::test(format!("{name}::{test}"), confirms);
         let test = "simulator_and_server_agree_on_the_corpus";
@@ -95,21 +98,21 @@ fn expect_exit(output: &Output, code: i32) -> TestResult {
     .into())
 }
 
-fn refuses() -> TestResult {
+fn rejects_non_disposable_database() -> TestResult {
     let server = PostgresServer::start()?;
     let socket = server.directory().display().to_string();
     let url = format!("postgres://postgres:s3cret@localhost/postgres?host={socket}");
     let output = rowlock(&["replay", "cli/tests/cmd/check.in/race.toml", "--on", &url]);
     expect_exit(&output, 4)?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    if !said.contains("disposable") || said.contains("s3cret") {
-        return Err(said.into());
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    if !stderr.contains("disposable") || stderr.contains("s3cret") {
+        return Err(stderr.into());
     }
     Ok(())
 }
 
 /// Every violation that `check` finds in the corpus shows on the server as well, step by step.
-fn confirms(database: &str) -> TestResult {
+fn replay_confirms_violations(database: &str) -> TestResult {
     let suffix = format!("-{database}-");
     let mut replay = vec!["replay".to_owned(), "--on".to_owned(), database.to_owned()];
     for entry in std::fs::read_dir(schedules())? {
@@ -141,7 +144,7 @@ fn schedules() -> &'static Path {
     })
 }
 
-fn agrees(database: &str) -> TestResult {
+fn mirror_agrees(database: &str) -> TestResult {
     expect_exit(&rowlock(&["mirror", "scenarios", "--on", database]), 0)
 }
 
@@ -154,6 +157,6 @@ fn many_plans() -> TestResult {
     plans::compare(400, 60, 1)
 }
 
-fn starts() -> TestResult {
+fn starts_servers() -> TestResult {
     expect_exit(&rowlock(&["servers", "--start"]), 0)
 }

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// A folder of this test.
-fn folder(name: &str) -> PathBuf {
+fn scratch_dir(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = fs::remove_dir_all(&path);
     fs::create_dir_all(&path).expect("a folder");
@@ -71,8 +71,8 @@ fn kill(child: &mut Child) {
 }
 
 #[test]
-fn a_killed_search_goes_on_and_comes_to_the_same() {
-    let folder = folder("long");
+fn killed_search_resumes_with_the_same_result() {
+    let folder = scratch_dir("long");
     let scenario = folder.join("pass.toml");
     fs::write(&scenario, SCENARIO).expect("written");
     let scenario = scenario.to_str().expect("text");
@@ -142,8 +142,8 @@ fn a_killed_search_goes_on_and_comes_to_the_same() {
 }
 
 #[test]
-fn a_search_without_memory_is_incomplete_and_goes_on_with_more() {
-    let folder = folder("memory");
+fn search_at_memory_limit_is_incomplete_and_resumable() {
+    let folder = scratch_dir("memory");
     let scenario = folder.join("pass.toml");
     fs::write(&scenario, SCENARIO).expect("written");
     let scenario = scenario.to_str().expect("text");
@@ -159,7 +159,7 @@ fn a_search_without_memory_is_incomplete_and_goes_on_with_more() {
 }
 
 #[test]
-fn cases_at_the_same_time_come_out_in_the_same_bytes() {
+fn parallel_cases_give_identical_output() {
     let scenarios = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios/bugs");
     let scenarios = scenarios.to_str().expect("text");
     let one = run(&[
@@ -191,8 +191,8 @@ fn cases_at_the_same_time_come_out_in_the_same_bytes() {
 }
 
 #[test]
-fn seeds_at_the_same_time_come_to_what_each_does_alone() {
-    let scenario = folder("seeds").join("pass.toml");
+fn parallel_seeds_match_individual_runs() {
+    let scenario = scratch_dir("seeds").join("pass.toml");
     fs::write(&scenario, SCENARIO).expect("written");
     let common = ["check", scenario.to_str().expect("text"), "--random", "20"];
     let cases = |more: &[&str]| cases(&[&common, more].concat());
@@ -208,20 +208,20 @@ fn seeds_at_the_same_time_come_to_what_each_does_alone() {
 
 /// Each of these cases once had a wrong verdict in some way to explore, or stands next to one that had.
 #[test]
-fn every_way_to_explore_comes_to_the_expected_verdict() {
+fn every_search_mode_gives_the_expected_verdict() {
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/ways");
     let check = ["check", files.to_str().expect("text")];
     let all = cases(&check);
     assert!(all.len() > 30);
-    for way in ["--reduce=none", "--anytime", "--run-by-run", "--random=300"] {
-        let found = cases(&[&check[..], &[way]].concat());
+    for mode in ["--reduce=none", "--anytime", "--run-by-run", "--random=300"] {
+        let found = cases(&[&check[..], &[mode]].concat());
         assert_eq!(found.len(), all.len());
         for (found, case) in found.iter().zip(&all) {
-            assert_eq!(found["events"], case["events"], "{way}: {case}");
+            assert_eq!(found["events"], case["events"], "{mode}: {case}");
         }
     }
     // And stopped after a few states, to go on from a checkpoint.
-    let checkpoint = folder("ways").join("checkpoint");
+    let checkpoint = scratch_dir("ways").join("checkpoint");
     for case in &all {
         let of = |key: &str| case[key].as_str().expect("text");
         let on = format!("sim:{}", of("database"));
@@ -242,32 +242,32 @@ fn every_way_to_explore_comes_to_the_expected_verdict() {
 }
 
 #[test]
-fn loops_come_to_the_expected_verdict() {
+fn loops_give_the_expected_verdict() {
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/loops");
-    for way in ["--reduce=all", "--reduce=none", "--anytime"] {
-        let found = cases(&["check", files.to_str().expect("text"), way]);
+    for mode in ["--reduce=all", "--reduce=none", "--anytime"] {
+        let found = cases(&["check", files.to_str().expect("text"), mode]);
         assert!(found.len() > 10);
     }
 }
 
 #[test]
-fn every_way_to_explore_minds_its_limits() {
-    let scenario = folder("limits").join("pass.toml");
+fn every_search_mode_respects_its_limits() {
+    let scenario = scratch_dir("limits").join("pass.toml");
     let many = SCENARIO
         .replace("count = 4", "count = 12")
         .replace("<> 8", "<> 24");
     fs::write(&scenario, many).expect("written");
     let scenario = scenario.to_str().expect("text");
-    for way in [
+    for mode in [
         "--reduce=none",
         "--anytime",
         "--run-by-run",
         "--random=1000000",
     ] {
-        let (text, _) = run(&["check", scenario, way, "--max-memory=4K"]);
+        let (text, _) = run(&["check", scenario, mode, "--max-memory=4K"]);
         assert!(
             text.contains("incomplete: 4096 bytes of memory"),
-            "{way}: {text}"
+            "{mode}: {text}"
         );
     }
     let (text, code) = run(&["check", scenario, "--random=1", "--max-depth=2"]);

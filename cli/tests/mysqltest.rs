@@ -10,11 +10,11 @@ use std::process::Command;
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use rowlock::internals::model::DbError;
-use rowlock::internals::mysql::InnoDb;
-use rowlock::internals::mysql::flavor::Flavour;
+use rowlock::internals::mysql::MySql;
+use rowlock::internals::mysql::flavor::Flavor;
 use rowlock::internals::real::server;
 use rowlock::internals::scenarios::mysqltest;
-use rowlock::internals::sim::harness::SimStage;
+use rowlock::internals::sim::harness::SimHarness;
 
 const FILES: &str = include_str!("mysqltest/simulated.txt");
 
@@ -87,7 +87,7 @@ fn check(file: &File, root: &Path) -> Result<(), Failed> {
     match (difference(file, root)?, file.reason) {
         (None, None) => Ok(()),
         (Some(difference), None) => Err(difference.into()),
-        (Some(difference), Some(reason)) if is_said(&difference, reason) => Ok(()),
+        (Some(difference), Some(reason)) if matches_reason(&difference, reason) => Ok(()),
         (Some(difference), Some(reason)) => {
             Err(format!("listed because of `{reason}`, but\n{difference}").into())
         }
@@ -96,7 +96,7 @@ fn check(file: &File, root: &Path) -> Result<(), Failed> {
 }
 
 /// Where a file is left, how much of its output is the shipped one is part of the reason.
-fn is_said(difference: &str, reason: &str) -> bool {
+fn matches_reason(difference: &str, reason: &str) -> bool {
     reason.split(" | ").all(|part| difference.contains(part))
         && (!difference.starts_with("equal as far as") || reason.starts_with("equal as far as"))
 }
@@ -107,12 +107,12 @@ fn difference(file: &File, root: &Path) -> Result<Option<String>, Failed> {
     if !script.is_file() {
         return Ok(Some("there is no such file in the tree".to_owned()));
     }
-    let options = mysqltest::options_of(&script);
-    let flavour = match file.tree {
-        "mysql" => Flavour::MYSQL,
-        _ => Flavour::MARIADB_10_11,
+    let options = mysqltest::server_options(&script);
+    let flavor = match file.tree {
+        "mysql" => Flavor::MYSQL,
+        _ => Flavor::MARIADB_10_11,
     };
-    let fresh = move || -> Result<InnoDb, DbError> { InnoDb::new(flavour).started_with(&options) };
+    let fresh = move || -> Result<MySql, DbError> { MySql::new(flavor).started_with(&options) };
     if let Err(error) = fresh() {
         return Ok(Some(error.to_string()));
     }
@@ -122,22 +122,22 @@ fn difference(file: &File, root: &Path) -> Result<Option<String>, Failed> {
             .expect("the options were tried")
             .with_random_numbers(1)
     };
-    let mut stage = SimStage::new(format!("simulated {}", flavour.dialect()), fresh);
-    let run = mysqltest::run(&mut stage, &script, root);
-    let result = mysqltest::result_of(&script).ok_or("there is no result")?;
+    let mut harness = SimHarness::new(format!("simulated {}", flavor.dialect()), fresh);
+    let run = mysqltest::run(&mut harness, &script, root);
+    let result = mysqltest::result_file(&script).ok_or("there is no result")?;
     let expected = std::fs::read(result)?;
     let expected = String::from_utf8_lossy(&expected);
     if let Some(error) = run.error {
         // What was printed until then is compared.
         let printed = run.output.lines().count();
         let begin: Vec<&str> = expected.lines().take(printed).collect();
-        let difference = mysqltest::difference(&begin.join("\n"), &run.output);
+        let difference = mysqltest::first_difference(&begin.join("\n"), &run.output);
         let equal = difference.map_or(printed, |(line, ..)| line - 1);
         let all = expected.lines().count();
         return Ok(Some(format!(
             "equal as far as line {equal} of {all}: {error}"
         )));
     }
-    let difference = mysqltest::difference(&expected, &run.output);
+    let difference = mysqltest::first_difference(&expected, &run.output);
     Ok(difference.map(|(line, expected, got)| format!("line {line}:\n  - {expected}\n  + {got}")))
 }

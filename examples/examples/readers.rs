@@ -11,8 +11,8 @@ use std::error::Error;
 
 use rowlock::internals::model::schedule::{SessionId, Statement};
 use rowlock::internals::postgres::Postgres;
-use rowlock::internals::scenarios::harness::{Answer, Stage};
-use rowlock::internals::sim::harness::SimStage;
+use rowlock::internals::scenarios::harness::{Harness, StatementResult};
+use rowlock::internals::sim::harness::SimHarness;
 use rowlock::{ErrorClass, Isolation};
 
 const SETUP: &str = "CREATE TABLE account (name text PRIMARY KEY, n int NOT NULL);
@@ -44,29 +44,29 @@ const READER: usize = 2;
 #[derive(Default)]
 struct Count {
     orders: u32,
-    writer_refused: u32,
-    reader_refused: u32,
+    writer_aborted: u32,
+    reader_aborted: u32,
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("reader at         orders  a writer refused  the reader refused");
     for level in [Isolation::RepeatableRead, Isolation::Serializable] {
-        let mut stage = SimStage::new("simulated PostgreSQL 15", Postgres::default);
+        let mut harness = SimHarness::new("simulated PostgreSQL 15", Postgres::default);
         let mut count = Count::default();
         let mut order = Vec::new();
-        every_order([0; 3], &mut order, &mut |order| {
-            let refused = run(&mut stage, level, order)?;
+        for_each_order([0; 3], &mut order, &mut |order| {
+            let aborted = run(&mut harness, level, order)?;
             count.orders += 1;
-            count.writer_refused += u32::from(refused[..READER].contains(&true));
-            count.reader_refused += u32::from(refused[READER]);
+            count.writer_aborted += u32::from(aborted[..READER].contains(&true));
+            count.reader_aborted += u32::from(aborted[READER]);
             Ok(())
         })?;
         println!(
             "{:16} {:>7} {:>17} {:>19}",
             level.to_string(),
             count.orders,
-            count.writer_refused,
-            count.reader_refused
+            count.writer_aborted,
+            count.reader_aborted
         );
     }
     Ok(())
@@ -76,7 +76,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 type Visit<'a> = dyn FnMut(&[usize]) -> Result<(), Box<dyn Error>> + 'a;
 
 /// All orders in which the statements of the processes can follow each other.
-fn every_order(
+fn for_each_order(
     done: [usize; 3],
     order: &mut Vec<usize>,
     visit: &mut Visit<'_>,
@@ -90,7 +90,7 @@ fn every_order(
         let mut next = done;
         next[process] += 1;
         order.push(process);
-        every_order(next, order, visit)?;
+        for_each_order(next, order, visit)?;
         order.pop();
     }
     match is_complete {
@@ -102,44 +102,46 @@ fn every_order(
 /// Runs one order. Says of each process whether it was refused; a refused one sends nothing more.
 /// Nobody waits: the writers write different rows.
 fn run(
-    stage: &mut dyn Stage,
+    harness: &mut dyn Harness,
     reader: Isolation,
     order: &[usize],
 ) -> Result<[bool; 3], Box<dyn Error>> {
-    stage.reset(&[SETUP.to_owned()])?;
+    harness.reset(&[SETUP.to_owned()])?;
     let mut sessions = Vec::new();
     for (process, label) in ["withdrawer", "depositor", "reader"].iter().enumerate() {
         let level = match process {
             READER => reader,
             _ => Isolation::Serializable,
         };
-        sessions.push(stage.connect(label, Some(level))?);
+        sessions.push(harness.connect(label, Some(level))?);
     }
-    let mut refused = [false; 3];
+    let mut aborted = [false; 3];
     let mut next = [0; 3];
     for process in order {
         let step = next[*process];
         next[*process] += 1;
-        if !refused[*process] {
-            refused[*process] = send(stage, sessions[*process], STEPS[*process][step])?;
+        if !aborted[*process] {
+            aborted[*process] = send(harness, sessions[*process], STEPS[*process][step])?;
         }
     }
-    Ok(refused)
+    Ok(aborted)
 }
 
 /// Sends a statement; says whether it was refused for the sake of serializability.
-fn send(stage: &mut dyn Stage, session: SessionId, sql: &str) -> Result<bool, Box<dyn Error>> {
+fn send(harness: &mut dyn Harness, session: SessionId, sql: &str) -> Result<bool, Box<dyn Error>> {
     let statement = Statement {
         sql: sql.into(),
         args: Vec::new(),
         batch: false,
     };
-    stage.send(session, &statement)?;
-    let completions = stage.settle(None)?;
-    match completions.first().map(|completion| &completion.answer) {
-        Some(Answer::Exec(Ok(_))) => Ok(false),
-        Some(Answer::Exec(Err(error))) if error.class == ErrorClass::Serialization => Ok(true),
-        Some(Answer::Exec(Err(error))) => Err(error.to_string().into()),
+    harness.send(session, &statement)?;
+    let completions = harness.settle(None)?;
+    match completions.first().map(|completion| &completion.result) {
+        Some(StatementResult::Exec(Ok(_))) => Ok(false),
+        Some(StatementResult::Exec(Err(error))) if error.class == ErrorClass::Serialization => {
+            Ok(true)
+        }
+        Some(StatementResult::Exec(Err(error))) => Err(error.to_string().into()),
         _ => Err(format!("{sql}: no answer").into()),
     }
 }

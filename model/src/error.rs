@@ -59,7 +59,7 @@ impl ErrorClass {
     }
 
     /// The class of a PostgreSQL SQLSTATE (manual, appendix A).
-    pub fn of_sqlstate(code: &str) -> ErrorClass {
+    pub fn from_sqlstate(code: &str) -> ErrorClass {
         match code {
             "40001" => ErrorClass::Serialization,
             "40P01" => ErrorClass::Deadlock,
@@ -81,7 +81,7 @@ impl ErrorClass {
 impl ErrorClass {
     /// The class of an error number of MySQL or MariaDB, with its SQLSTATE where the number has no
     /// class of its own (MySQL manual, "Server Error Message Reference"; MariaDB's "Error Codes").
-    pub fn of_errno(number: u16, sqlstate: &str) -> ErrorClass {
+    pub fn from_errno(number: u16, sqlstate: &str) -> ErrorClass {
         match number {
             // ER_CHECKREAD: under snapshot isolation, a row changed since the transaction's view.
             1020 => ErrorClass::Serialization,
@@ -101,7 +101,7 @@ impl ErrorClass {
     }
 
     /// The class of an extended result code of SQLite (its documentation, "Result Codes").
-    pub fn of_sqlite(code: u32) -> ErrorClass {
+    pub fn from_sqlite_code(code: u32) -> ErrorClass {
         match code {
             // SQLITE_BUSY_SNAPSHOT: the transaction reads an old state and cannot write.
             517 => ErrorClass::Serialization,
@@ -148,7 +148,7 @@ pub struct DbError {
 impl DbError {
     /// An error of PostgreSQL; its class follows from the SQLSTATE.
     pub fn postgres(code: &str, message: impl Into<Arc<str>>) -> DbError {
-        DbError::new(ErrorClass::of_sqlstate(code), code, message)
+        DbError::new(ErrorClass::from_sqlstate(code), code, message)
     }
 
     /// An error with everything optional left out.
@@ -192,7 +192,7 @@ impl DbError {
 
     /// The same error with the SQLSTATE that comes with its number.
     #[must_use]
-    pub fn with_state(mut self, state: &str) -> DbError {
+    pub fn with_sqlstate(mut self, state: &str) -> DbError {
         self.state = state.as_bytes().try_into().ok();
         self
     }

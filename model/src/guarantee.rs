@@ -89,7 +89,7 @@ impl Guarantee {
     ///
     /// # Errors
     /// What is no such name.
-    pub fn list(text: &str) -> Result<Vec<Guarantee>, String> {
+    pub fn parse_list(text: &str) -> Result<Vec<Guarantee>, String> {
         let mut found = Vec::new();
         for name in text
             .split(',')
@@ -118,11 +118,11 @@ impl FromStr for Guarantee {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Guarantee, String> {
-        let plain = |name: &str| name.to_ascii_lowercase().replace(' ', "-");
-        let wanted = plain(text);
+        let normalize = |name: &str| name.to_ascii_lowercase().replace(' ', "-");
+        let wanted = normalize(text);
         let found = Guarantee::ALL
             .into_iter()
-            .find(|g| plain(g.name()) == wanted);
+            .find(|g| normalize(g.name()) == wanted);
         found.ok_or_else(|| {
             let names = Guarantee::ALL.map(Guarantee::name).join(", ");
             format!(
@@ -140,10 +140,10 @@ mod tests {
     fn names_and_groups() {
         assert_eq!("no-g2-item".parse(), Ok(Guarantee::NoG2Item));
         assert_eq!(
-            Guarantee::list("no leak, serializable"),
+            Guarantee::parse_list("no leak, serializable"),
             Ok(vec![Guarantee::Serializable, Guarantee::NoLeak])
         );
-        assert_eq!(Guarantee::list("all").map(|all| all.len()), Ok(12));
-        assert!(Guarantee::list("no g3").is_err());
+        assert_eq!(Guarantee::parse_list("all").map(|all| all.len()), Ok(12));
+        assert!(Guarantee::parse_list("no g3").is_err());
     }
 }

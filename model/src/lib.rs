@@ -24,6 +24,6 @@ pub use error::{DbError, ErrorClass};
 pub use guarantee::Guarantee;
 pub use outcome::Outcome;
 pub use session::{
-    Batch, Column, Elapsed, Host, Notice, Reply, Row, Session, Task, TransactionStatus,
+    BatchResult, Column, Elapsed, Host, Notice, QueryResult, Row, Session, Task, TransactionStatus,
 };
 pub use value::Value;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{DbError, Reply};
+use crate::{DbError, QueryResult};
 
 /// What became of one step, reduced to what files compare.
 ///
@@ -19,7 +19,7 @@ use crate::{DbError, Reply};
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Outcome {
     /// Completed.
-    Done(Reply),
+    Done(QueryResult),
     /// Refused.
     Failed(DbError),
     /// Blocked, behind these sessions (their labels, sorted; empty if not known).
@@ -30,7 +30,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// From what a session returned.
-    pub fn of(result: &Result<Reply, DbError>) -> Outcome {
+    pub fn from_result(result: &Result<QueryResult, DbError>) -> Outcome {
         match result {
             Ok(reply) => Outcome::Done(reply.clone()),
             Err(error) => Outcome::Failed(error.clone()),

@@ -7,7 +7,7 @@ use crate::{Outcome, Value};
 
 /// What a server numbers by itself, so that the same thing has another number on another server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Numbered {
+pub enum ServerIdKind {
     /// A session: `pg_backend_pid()`, `CONNECTION_ID()`.
     Process,
     /// A transaction: `pg_current_xact_id()`.
@@ -18,10 +18,10 @@ pub enum Numbered {
 pub const UUID_NODE: &str = "726f776c6f63";
 
 /// The numbers among the arguments and replies of a schedule that `numbered` knows, ascending.
-pub fn numbers_in<'a>(
+pub fn collect_server_ids<'a>(
     events: impl IntoIterator<Item = &'a Event>,
-    numbered: impl Fn(i64) -> Option<Numbered>,
-) -> Vec<(Numbered, i64)> {
+    numbered: impl Fn(i64) -> Option<ServerIdKind>,
+) -> Vec<(ServerIdKind, i64)> {
     let mut found = Vec::new();
     for event in events {
         if let Some(statement) = &event.statement {
@@ -42,8 +42,8 @@ pub fn numbers_in<'a>(
 
 fn collect(
     value: &Value,
-    numbered: &impl Fn(i64) -> Option<Numbered>,
-    found: &mut Vec<(Numbered, i64)>,
+    numbered: &impl Fn(i64) -> Option<ServerIdKind>,
+    found: &mut Vec<(ServerIdKind, i64)>,
 ) {
     match value {
         Value::Int(number) => found.extend(numbered(*number).map(|kind| (kind, *number))),

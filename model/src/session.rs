@@ -31,7 +31,7 @@ pub struct Notice {
 
 /// What one statement answered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Reply {
+pub struct QueryResult {
     /// The columns; empty for a statement that returns no rows at all.
     pub columns: Arc<[Column]>,
     /// The rows, in the order in which they came.
@@ -45,22 +45,22 @@ pub struct Reply {
     pub notices: Arc<[Notice]>,
 }
 
-impl Reply {
+impl QueryResult {
     /// A reply with a command tag and nothing else.
-    pub fn tag(tag: &str) -> Reply {
-        Reply {
+    pub fn tag(tag: &str) -> QueryResult {
+        QueryResult {
             tag: tag.into(),
-            ..Reply::default()
+            ..QueryResult::default()
         }
     }
 
     /// The reply to a request that was answered several times, as a `CALL` is: this one came last, and the
     /// rows are those of the last answer that has some.
     #[must_use]
-    pub fn behind(self, before: Vec<Reply>) -> Reply {
+    pub fn merge_preceding(self, before: Vec<QueryResult>) -> QueryResult {
         let rows = before.into_iter().rev().find(|r| !r.columns.is_empty());
         match rows {
-            Some(rows) if self.columns.is_empty() => Reply {
+            Some(rows) if self.columns.is_empty() => QueryResult {
                 columns: rows.columns,
                 rows: rows.rows,
                 ..self
@@ -95,9 +95,9 @@ pub enum TransactionStatus {
 
 /// What a script sent as one message answered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Batch {
+pub struct BatchResult {
     /// One reply for each statement that was completed.
-    pub replies: Vec<Reply>,
+    pub replies: Vec<QueryResult>,
     /// The error that ended the script, if one did.
     pub error: Option<DbError>,
     /// The session's transaction status afterwards.
@@ -118,18 +118,21 @@ pub trait Session: Send {
     ///
     /// # Errors
     /// What the server answered, or [`crate::ErrorClass::ConnectionLost`].
-    fn exec(
+    fn execute(
         &mut self,
         sql: &str,
         args: &[Value],
-    ) -> impl Future<Output = Result<Reply, DbError>> + Send;
+    ) -> impl Future<Output = Result<QueryResult, DbError>> + Send;
 
     /// Sends a script of any number of statements as one message, without arguments, and waits for
     /// all results up to the first error.
     ///
     /// # Errors
     /// Only the loss of the connection; an error of a statement is part of the [`Batch`].
-    fn batch(&mut self, sql: &str) -> impl Future<Output = Result<Batch, DbError>> + Send;
+    fn batch_execute(
+        &mut self,
+        sql: &str,
+    ) -> impl Future<Output = Result<BatchResult, DbError>> + Send;
 
     /// Closes the connection and waits until that is sent. Dropping a session closes it as well.
     ///
@@ -204,7 +207,7 @@ pub trait Host: Clone + Send + Sync + 'static {
 
     /// Tells monitors that something happened inside the process (`holds 7`, `sent mail`), without
     /// a request. Live hosts may use it for logs.
-    fn note(&self, name: &str, values: &[Value]) {
+    fn emit(&self, name: &str, values: &[Value]) {
         let _ = (name, values);
     }
 }

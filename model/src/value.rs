@@ -52,13 +52,13 @@ pub enum Value {
 impl Value {
     /// Instants are hashed in one word of 128 bits that begins with this, so that a hasher may take
     /// them relative to another one.
-    pub const INSTANT_MARK: u128 = 0x71c3_9e5d_0b84_a62f << 64;
+    pub const TIMESTAMP_HASH_MARK: u128 = 0x71c3_9e5d_0b84_a62f << 64;
 
     /// Whether this is a point in time that is not infinite, or an array with one.
-    pub fn is_instant(&self) -> bool {
+    pub fn has_finite_timestamp(&self) -> bool {
         match self {
             Value::Timestamp(t) | Value::TimestampTz(t) => *t != i64::MAX && *t != i64::MIN,
-            Value::Array(items) => items.iter().any(Value::is_instant),
+            Value::Array(items) => items.iter().any(Value::has_finite_timestamp),
             _ => false,
         }
     }
@@ -150,7 +150,7 @@ impl Hash for Value {
             Value::Date(d) => d.hash(state),
             Value::Time(t) => t.hash(state),
             Value::Timestamp(t) | Value::TimestampTz(t) => {
-                state.write_u128(Value::INSTANT_MARK | u128::from(*t as u64));
+                state.write_u128(Value::TIMESTAMP_HASH_MARK | u128::from(*t as u64));
             }
             Value::Interval {
                 months,

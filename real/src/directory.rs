@@ -48,31 +48,31 @@ impl Drop for PrivateDirectory {
 /// Watches over a directory that is being filled: unless it is [`finished`](Self::finished), it is removed, also
 /// when this process is killed meanwhile.
 #[derive(Debug)]
-pub(crate) struct Unfinished(Child);
+pub(crate) struct CleanupGuard(Child);
 
 /// Removes "$1" if standard input ends before a line came. In a process group of its own, so that
 /// Ctrl-C in a terminal does not reach it.
-const WATCHER: &str = r#"
+const CLEANUP_SCRIPT: &str = r#"
 trap '' INT HUP TERM
 read -r _ || rm -rf "$1"
 "#;
 
-impl Unfinished {
+impl CleanupGuard {
     /// Begins to watch.
-    pub(crate) fn at(directory: &Path) -> io::Result<Unfinished> {
+    pub(crate) fn new(directory: &Path) -> io::Result<CleanupGuard> {
         let mut shell = Command::new("/bin/sh");
         shell
-            .args(["-c", WATCHER, "rowlock-watcher"])
+            .args(["-c", CLEANUP_SCRIPT, "rowlock-watcher"])
             .arg(directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .process_group(0);
-        shell.spawn().map(Unfinished)
+        shell.spawn().map(CleanupGuard)
     }
 
     /// The directory stays.
-    pub(crate) fn finished(mut self) -> io::Result<()> {
+    pub(crate) fn keep(mut self) -> io::Result<()> {
         self.0
             .stdin
             .take()
@@ -80,7 +80,7 @@ impl Unfinished {
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for CleanupGuard {
     fn drop(&mut self) {
         drop(self.0.stdin.take());
         let _ = self.0.wait();
@@ -92,15 +92,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_finished_is_removed() -> io::Result<()> {
+    fn incomplete_directory_is_removed() -> io::Result<()> {
         let private = PrivateDirectory::create("watched")?;
         let (left, kept) = (private.path().join("left"), private.path().join("kept"));
         for directory in [&left, &kept] {
             std::fs::create_dir(directory)?;
             std::fs::write(directory.join("file"), "text")?;
         }
-        drop(Unfinished::at(&left)?);
-        Unfinished::at(&kept)?.finished()?;
+        drop(CleanupGuard::new(&left)?);
+        CleanupGuard::new(&kept)?.keep()?;
         assert!(!left.exists());
         assert!(kept.join("file").exists());
         Ok(())

@@ -21,13 +21,13 @@ pub enum UrlError {
 }
 
 /// A failure below the protocol.
-pub(crate) fn of_io(failure: io::Error) -> DbError {
+pub(crate) fn from_io(failure: io::Error) -> DbError {
     DbError::connection_lost(failure.to_string())
 }
 
 /// What sqlx reports when the server itself said nothing. Its configuration errors may quote what
 /// was configured, so only their kind is passed on.
-pub(crate) fn of_sqlx(failure: &sqlx::Error) -> DbError {
+pub(crate) fn from_sqlx(failure: &sqlx::Error) -> DbError {
     match failure {
         sqlx::Error::Io(cause) => DbError::connection_lost(cause.to_string()),
         sqlx::Error::Protocol(_) => {

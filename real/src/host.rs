@@ -7,31 +7,31 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rowlock_model::{DbError, Elapsed, Host, Task};
 
-use crate::session::RealSession;
+use crate::session::LiveSession;
 use crate::target::Connector;
 
 /// [`Host`] on tokio. Its tasks run on the runtime in whose context they are spawned.
 #[derive(Clone, Debug)]
-pub struct RealHost {
+pub struct LiveHost {
     connector: Arc<Connector>,
     name: Arc<str>,
 }
 
-impl RealHost {
+impl LiveHost {
     /// A process called `name` that connects to what `connector` names.
-    pub fn new(name: impl Into<Arc<str>>, connector: impl Into<Connector>) -> RealHost {
-        RealHost {
+    pub fn new(name: impl Into<Arc<str>>, connector: impl Into<Connector>) -> LiveHost {
+        LiveHost {
             connector: Arc::new(connector.into()),
             name: name.into(),
         }
     }
 }
 
-impl Host for RealHost {
-    type Session = RealSession;
-    type Task<T: Send + 'static> = RealTask<T>;
+impl Host for LiveHost {
+    type Session = LiveSession;
+    type Task<T: Send + 'static> = LiveTask<T>;
 
-    async fn connect(&self) -> Result<RealSession, DbError> {
+    async fn connect(&self) -> Result<LiveSession, DbError> {
         self.connector.connect(Some(&self.name)).await
     }
 
@@ -60,8 +60,8 @@ impl Host for RealHost {
     fn spawn<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,
-    ) -> RealTask<T> {
-        RealTask(tokio::spawn(future))
+    ) -> LiveTask<T> {
+        LiveTask(tokio::spawn(future))
     }
 
     fn random(&self) -> u64 {
@@ -76,9 +76,9 @@ impl Host for RealHost {
 
 /// A task on tokio. Dropping it lets the task go on.
 #[derive(Debug)]
-pub struct RealTask<T>(tokio::task::JoinHandle<T>);
+pub struct LiveTask<T>(tokio::task::JoinHandle<T>);
 
-impl<T: Send + 'static> Task<T> for RealTask<T> {
+impl<T: Send + 'static> Task<T> for LiveTask<T> {
     /// # Panics
     /// With the panic of the task, if it panicked.
     async fn join(self) -> Option<T> {

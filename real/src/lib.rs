@@ -24,11 +24,11 @@ mod tap;
 mod target;
 
 pub use error::UrlError;
-pub use harness::{DeadlockTimeouts, RealStage};
-pub use host::{RealHost, RealTask};
+pub use harness::{DeadlockTimeouts, LiveHarness};
+pub use host::{LiveHost, LiveTask};
 pub use mysql::MySqlTarget;
 pub use postgres::PostgresTarget;
-pub use session::RealSession;
-pub use spec_harness::LiveBench;
+pub use session::LiveSession;
+pub use spec_harness::LiveSpecHarness;
 pub use sqlite::{Journal, SqliteTarget};
 pub use target::{Connector, Target, TargetError};

@@ -7,28 +7,31 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::{Batch, DbError, Dialect, Reply, Session, Value};
+use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, Session, Value};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::mysql::MySqlLink;
-use crate::postgres::PostgresLink;
-use crate::sqlite::SqliteLink;
+use crate::mysql::MySqlConn;
+use crate::postgres::PostgresConn;
+use crate::sqlite::SqliteConn;
 use crate::tap::Endpoint;
 
 /// A connection that does one thing after another.
-pub(crate) trait Link: Send + 'static {
+pub(crate) trait DriverConnection: Send + 'static {
     /// Which database this is.
     fn dialect(&self) -> Dialect;
 
     /// See [`Session::exec`].
-    fn exec(
+    fn execute(
         &mut self,
         sql: &str,
         args: &[Value],
-    ) -> impl Future<Output = Result<Reply, DbError>> + Send;
+    ) -> impl Future<Output = Result<QueryResult, DbError>> + Send;
 
     /// See [`Session::batch`].
-    fn batch(&mut self, sql: &str) -> impl Future<Output = Result<Batch, DbError>> + Send;
+    fn batch_execute(
+        &mut self,
+        sql: &str,
+    ) -> impl Future<Output = Result<BatchResult, DbError>> + Send;
 
     /// See [`Session::close`].
     fn close(self) -> impl Future<Output = Result<(), DbError>> + Send;
@@ -38,7 +41,7 @@ pub(crate) trait Link: Send + 'static {
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits for a connection to be opened, but not for ever.
-pub(crate) async fn in_time<T>(
+pub(crate) async fn with_connect_timeout<T>(
     opening: impl Future<Output = Result<T, DbError>>,
 ) -> Result<T, DbError> {
     match tokio::time::timeout(CONNECT_TIMEOUT, opening).await {
@@ -50,7 +53,7 @@ pub(crate) async fn in_time<T>(
 }
 
 /// Shows where a target is, without its options: they hold the password.
-pub(crate) fn show_target(
+pub(crate) fn debug_target(
     f: &mut std::fmt::Formatter<'_>,
     name: &str,
     endpoint: &Endpoint,
@@ -66,9 +69,9 @@ enum Command {
     Exec(
         Arc<str>,
         Arc<[Value]>,
-        oneshot::Sender<Result<Reply, DbError>>,
+        oneshot::Sender<Result<QueryResult, DbError>>,
     ),
-    Batch(Arc<str>, oneshot::Sender<Result<Batch, DbError>>),
+    Batch(Arc<str>, oneshot::Sender<Result<BatchResult, DbError>>),
     Close(oneshot::Sender<Result<(), DbError>>),
 }
 
@@ -77,34 +80,34 @@ pub(crate) type Pending<T> = oneshot::Receiver<Result<T, DbError>>;
 
 /// One open connection to a live server.
 #[derive(Debug)]
-pub struct RealSession {
+pub struct LiveSession {
     dialect: Dialect,
     backend: i64,
     version: Arc<str>,
     commands: mpsc::UnboundedSender<Command>,
 }
 
-impl RealSession {
-    pub(crate) fn on_postgres(link: PostgresLink) -> RealSession {
-        let (pid, version) = (link.pid().into(), link.version());
-        RealSession::start(link, pid, version)
+impl LiveSession {
+    pub(crate) fn from_postgres(connection: PostgresConn) -> LiveSession {
+        let (pid, version) = (connection.pid().into(), connection.version());
+        LiveSession::start(connection, pid, version)
     }
 
-    pub(crate) fn on_sqlite(link: SqliteLink) -> RealSession {
-        let version = link.version();
-        RealSession::start(link, 0, version)
+    pub(crate) fn from_sqlite(connection: SqliteConn) -> LiveSession {
+        let version = connection.version();
+        LiveSession::start(connection, 0, version)
     }
 
-    pub(crate) fn on_mysql(link: MySqlLink) -> RealSession {
-        let (id, version) = (link.connection_id().into(), link.version());
-        RealSession::start(link, id, version)
+    pub(crate) fn from_mysql(connection: MySqlConn) -> LiveSession {
+        let (id, version) = (connection.connection_id().into(), connection.version());
+        LiveSession::start(connection, id, version)
     }
 
-    fn start(link: impl Link, backend: i64, version: String) -> RealSession {
+    fn start(connection: impl DriverConnection, backend: i64, version: String) -> LiveSession {
         let (commands, queue) = mpsc::unbounded_channel();
-        let dialect = link.dialect();
-        tokio::spawn(serve(link, queue));
-        RealSession {
+        let dialect = connection.dialect();
+        tokio::spawn(serve(connection, queue));
+        LiveSession {
             dialect,
             backend,
             version: version.into(),
@@ -113,8 +116,8 @@ impl RealSession {
     }
 
     /// A session that has ended.
-    pub(crate) fn closed(dialect: Dialect) -> RealSession {
-        RealSession {
+    pub(crate) fn closed(dialect: Dialect) -> LiveSession {
+        LiveSession {
             dialect,
             backend: 0,
             version: "".into(),
@@ -134,67 +137,69 @@ impl RealSession {
     }
 
     /// Hands over a statement; it is sent as soon as the session is idle.
-    pub(crate) fn start_exec(&self, sql: &str, args: &[Value]) -> Pending<Reply> {
-        let (answer, pending) = oneshot::channel();
+    pub(crate) fn start_exec(&self, sql: &str, args: &[Value]) -> Pending<QueryResult> {
+        let (sender, pending) = oneshot::channel();
         // If the task is gone, the answer's sender is dropped, and the receiver tells.
         let _ = self
             .commands
-            .send(Command::Exec(sql.into(), args.into(), answer));
+            .send(Command::Exec(sql.into(), args.into(), sender));
         pending
     }
 
     /// Hands over a script; it is sent as soon as the session is idle.
-    pub(crate) fn start_batch(&self, sql: &str) -> Pending<Batch> {
-        let (answer, pending) = oneshot::channel();
-        let _ = self.commands.send(Command::Batch(sql.into(), answer));
+    pub(crate) fn start_batch(&self, sql: &str) -> Pending<BatchResult> {
+        let (sender, pending) = oneshot::channel();
+        let _ = self.commands.send(Command::Batch(sql.into(), sender));
         pending
     }
 }
 
 /// The task that owns a connection.
-async fn serve(mut link: impl Link, mut queue: mpsc::UnboundedReceiver<Command>) {
+async fn serve(mut connection: impl DriverConnection, mut queue: mpsc::UnboundedReceiver<Command>) {
     while let Some(command) = queue.recv().await {
         // Nobody may listen for an answer any more; the statement was run all the same.
         match command {
-            Command::Exec(sql, args, answer) => {
-                let _ = answer.send(link.exec(&sql, &args).await);
+            Command::Exec(sql, args, sender) => {
+                let _ = sender.send(connection.execute(&sql, &args).await);
             }
-            Command::Batch(sql, answer) => {
-                let _ = answer.send(link.batch(&sql).await);
+            Command::Batch(sql, sender) => {
+                let _ = sender.send(connection.batch_execute(&sql).await);
             }
-            Command::Close(answer) => {
-                let _ = answer.send(link.close().await);
+            Command::Close(sender) => {
+                let _ = sender.send(connection.close().await);
                 return;
             }
         }
     }
-    let _ = link.close().await;
+    let _ = connection.close().await;
 }
 
-pub(crate) fn task_gone() -> DbError {
+pub(crate) fn session_closed_error() -> DbError {
     DbError::connection_lost("the session has ended")
 }
 
-impl Session for RealSession {
+impl Session for LiveSession {
     fn dialect(&self) -> Dialect {
         self.dialect
     }
 
-    async fn exec(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         self.start_exec(sql, args)
             .await
-            .unwrap_or_else(|_| Err(task_gone()))
+            .unwrap_or_else(|_| Err(session_closed_error()))
     }
 
-    async fn batch(&mut self, sql: &str) -> Result<Batch, DbError> {
+    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         self.start_batch(sql)
             .await
-            .unwrap_or_else(|_| Err(task_gone()))
+            .unwrap_or_else(|_| Err(session_closed_error()))
     }
 
     async fn close(self) -> Result<(), DbError> {
-        let (answer, pending) = oneshot::channel();
-        let _ = self.commands.send(Command::Close(answer));
-        pending.await.unwrap_or_else(|_| Err(task_gone()))
+        let (sender, pending) = oneshot::channel();
+        let _ = self.commands.send(Command::Close(sender));
+        pending
+            .await
+            .unwrap_or_else(|_| Err(session_closed_error()))
     }
 }

@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::{Isolation, Notice};
-use rowlock_scenarios::harness::StageError;
-use rowlock_scenarios::spec::{Bench, Notification, Refusal, Rest, Results, Seat, Table};
+use rowlock_scenarios::harness::HarnessError;
+use rowlock_scenarios::spec::{
+    ConnectionIndex, ErrorReport, Notification, QueryStatus, Results, SpecHarness, Table,
+};
 use tokio::runtime::Runtime;
 
-use crate::harness::postgres::PostgresStage;
-use crate::harness::{DeadlockTimeouts, failed, failure, runtime};
-use crate::postgres::{PostgresLink, RawLink, message};
+use crate::harness::postgres::PostgresHarness;
+use crate::harness::{DeadlockTimeouts, harness_error, runtime, with_context};
+use crate::postgres::{PostgresConn, RawConn, message};
 use crate::server::PostgresServer;
 use crate::target::Target;
 
@@ -21,7 +23,7 @@ use crate::target::Target;
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How often the server is asked who is blocked.
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What the suite's own driver sets for the database.
 const SETTINGS: &str = "SET DateStyle = 'Postgres, MDY'; SET TimeZone = 'America/Los_Angeles'; \
@@ -29,146 +31,154 @@ const SETTINGS: &str = "SET DateStyle = 'Postgres, MDY'; SET TimeZone = 'America
 
 /// A bench on a live server. Everything that it started is gone when dropped.
 #[derive(Debug)]
-pub struct LiveBench {
+pub struct LiveSpecHarness {
     // Before the runtime: sessions and servers go first.
-    seats: Vec<Place>,
-    watcher: Option<PostgresLink>,
-    stage: PostgresStage,
+    connections: Vec<ConnectionState>,
+    watcher: Option<PostgresConn>,
+    harness: PostgresHarness,
     isolation: Option<Isolation>,
     runtime: Runtime,
 }
 
 /// A connection.
 #[derive(Debug)]
-struct Place {
-    link: RawLink,
+struct ConnectionState {
+    link: RawConn,
     busy: bool,
     done: bool,
     results: Results,
     columns: Option<Table>,
     notices: Vec<Notice>,
-    notifications: Vec<message::Notified>,
+    notifications: Vec<message::NotificationResponse>,
 }
 
-impl LiveBench {
+impl LiveSpecHarness {
     /// A bench on a throwaway server, or on a database that is marked as disposable.
     ///
     /// # Errors
     /// It is not a PostgreSQL, does not start or cannot be reached, or the database is not marked.
-    pub fn open(target: &Target, isolation: Option<Isolation>) -> Result<LiveBench, StageError> {
+    pub fn open(
+        target: &Target,
+        isolation: Option<Isolation>,
+    ) -> Result<LiveSpecHarness, HarnessError> {
         let runtime = runtime()?;
         let timeouts = DeadlockTimeouts::default();
-        let stage = match target {
+        let harness = match target {
             Target::Postgres => {
-                let server = PostgresServer::start().map_err(|e| failure(e.to_string()))?;
-                runtime.block_on(PostgresStage::on_server(Arc::new(server), timeouts))?
+                let server = PostgresServer::start().map_err(|e| harness_error(e.to_string()))?;
+                runtime.block_on(PostgresHarness::on_server(Arc::new(server), timeouts))?
             }
             Target::PostgresUrl(target) => {
-                runtime.block_on(PostgresStage::on_url(target, timeouts))?
+                runtime.block_on(PostgresHarness::on_url(target, timeouts))?
             }
             Target::MySql(..) | Target::MySqlUrl(..) | Target::Sqlite(_) => {
-                return Err(failure("isolation specs run on PostgreSQL only"));
+                return Err(harness_error("isolation specs run on PostgreSQL only"));
             }
         };
-        Ok(LiveBench {
-            seats: Vec::new(),
+        Ok(LiveSpecHarness {
+            connections: Vec::new(),
             watcher: None,
-            stage,
+            harness,
             isolation,
             runtime,
         })
     }
 
     /// Reads what the server has sent to a connection.
-    fn read(&mut self, seat: Seat) -> Result<(), StageError> {
-        let place = &mut self.seats[seat];
+    fn read(&mut self, connection: ConnectionIndex) -> Result<(), HarnessError> {
+        let state = &mut self.connections[connection];
         // Before the messages: a connection that has ended sends no more of them.
-        let ended = place.link.ended();
-        for message in place.link.take() {
-            place.take(&message);
+        let ended = state.link.ended();
+        for message in state.link.take() {
+            state.handle_message(&message);
         }
-        if ended && place.busy && !place.done {
-            place.done = true;
-            if place.results.error.is_none() {
-                return Err(failure(format!("connection {seat} was lost")));
+        if ended && state.busy && !state.done {
+            state.done = true;
+            if state.results.error.is_none() {
+                return Err(harness_error(format!("connection {connection} was lost")));
             }
         }
         Ok(())
     }
 
-    fn is_blocked(&mut self, seat: Seat) -> Result<bool, StageError> {
-        let pids: Vec<String> = self.seats[1..]
+    fn is_blocked(&mut self, connection: ConnectionIndex) -> Result<bool, HarnessError> {
+        let pids: Vec<String> = self.connections[1..]
             .iter()
-            .map(|place| place.link.pid().to_string())
+            .map(|state| state.link.pid().to_string())
             .collect();
         let sql = format!(
             "SELECT pg_catalog.pg_isolation_test_session_is_blocked({}, '{{{}}}')",
-            self.seats[seat].link.pid(),
+            self.connections[connection].link.pid(),
             pids.join(",")
         );
         let Some(watcher) = &mut self.watcher else {
-            return Err(failure("the bench is not open"));
+            return Err(harness_error("the bench is not open"));
         };
         let reply = self
             .runtime
-            .block_on(crate::session::Link::exec(watcher, &sql, &[]))
-            .map_err(failed("cannot ask the server who is blocked"))?;
+            .block_on(crate::session::DriverConnection::execute(
+                watcher,
+                &sql,
+                &[],
+            ))
+            .map_err(with_context("cannot ask the server who is blocked"))?;
         Ok(reply.scalar().and_then(|v| v.as_bool()).unwrap_or(false))
     }
 }
 
-impl Place {
-    fn take(&mut self, message: &message::Message) {
-        match message.raw() {
-            message::Raw::Columns(columns) => {
+impl ConnectionState {
+    fn handle_message(&mut self, message: &message::Message) {
+        match message.to_text() {
+            message::TextMessage::Columns(columns) => {
                 self.columns = Some(Table {
                     columns,
                     rows: Vec::new(),
                 });
             }
-            message::Raw::Row(row) => {
+            message::TextMessage::Row(row) => {
                 if let Some(table) = &mut self.columns {
                     table.rows.push(row);
                 }
             }
-            message::Raw::Complete => self.results.tables.extend(self.columns.take()),
-            message::Raw::Error { severity, message } => {
+            message::TextMessage::Complete => self.results.tables.extend(self.columns.take()),
+            message::TextMessage::Error { severity, message } => {
                 // Rows that came before the error are not shown.
                 self.columns = None;
-                self.results.error = Some(Refusal {
+                self.results.error = Some(ErrorReport {
                     severity,
                     message,
                     is_unsupported: false,
                 });
             }
-            message::Raw::Notice(notice) => self.notices.push(notice),
-            message::Raw::Notified(notified) => self.notifications.push(notified),
-            message::Raw::Ready => self.done = true,
-            message::Raw::Other => {}
+            message::TextMessage::Notice(notice) => self.notices.push(notice),
+            message::TextMessage::Notification(received) => self.notifications.push(received),
+            message::TextMessage::Ready => self.done = true,
+            message::TextMessage::Other => {}
         }
     }
 }
 
-impl Bench for LiveBench {
-    fn open(&mut self, names: &[String]) -> Result<(), StageError> {
-        self.seats.clear();
+impl SpecHarness for LiveSpecHarness {
+    fn open(&mut self, names: &[String]) -> Result<(), HarnessError> {
+        self.connections.clear();
         self.watcher = None;
-        self.runtime.block_on(self.stage.reset(&[]))?;
+        self.runtime.block_on(self.harness.reset(&[]))?;
         for name in names {
-            let mut target = self.stage.target().with_application_name(name);
+            let mut target = self.harness.target().with_application_name(name);
             if let Some(isolation) = self.isolation {
                 target = target.with_isolation(isolation);
             }
             let link = self.runtime.block_on(async {
                 let mut link = target.connect().await?;
-                let batch = crate::session::Link::batch(&mut link, SETTINGS).await?;
+                let batch =
+                    crate::session::DriverConnection::batch_execute(&mut link, SETTINGS).await?;
                 match batch.error {
                     Some(error) => Err(error),
                     None => Ok(link.into_raw()),
                 }
             });
-            let link = link.map_err(failed(&format!("`{name}` cannot connect")))?;
-            self.seats.push(Place {
+            let link = link.map_err(with_context(&format!("`{name}` cannot connect")))?;
+            self.connections.push(ConnectionState {
                 link,
                 busy: false,
                 done: false,
@@ -178,69 +188,83 @@ impl Bench for LiveBench {
                 notifications: Vec::new(),
             });
         }
-        let watcher = self.stage.target().with_application_name("rowlock watcher");
+        let watcher = self
+            .harness
+            .target()
+            .with_application_name("rowlock watcher");
         let watcher = self.runtime.block_on(watcher.connect());
-        self.watcher = Some(watcher.map_err(failed("cannot connect"))?);
+        self.watcher = Some(watcher.map_err(with_context("cannot connect"))?);
         Ok(())
     }
 
-    fn send(&mut self, seat: Seat, sql: &str) -> Result<(), StageError> {
-        self.read(seat)?;
-        let place = &mut self.seats[seat];
-        if place.busy {
-            return Err(failure(format!("connection {seat} is busy")));
+    fn send(&mut self, connection: ConnectionIndex, sql: &str) -> Result<(), HarnessError> {
+        self.read(connection)?;
+        let state = &mut self.connections[connection];
+        if state.busy {
+            return Err(harness_error(format!("connection {connection} is busy")));
         }
-        place.busy = true;
-        place.done = false;
-        place.results = Results::default();
-        place.columns = None;
-        place.link.send(sql);
+        state.busy = true;
+        state.done = false;
+        state.results = Results::default();
+        state.columns = None;
+        state.link.send(sql);
         Ok(())
     }
 
-    fn wait(&mut self, seat: Seat, patient: bool) -> Result<Rest, StageError> {
+    fn wait(
+        &mut self,
+        connection: ConnectionIndex,
+        until_done: bool,
+    ) -> Result<QueryStatus, HarnessError> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            self.runtime.block_on(self.seats[seat].link.changed(POLL));
-            self.read(seat)?;
-            if self.seats[seat].done {
-                return Ok(Rest::Finished);
+            self.runtime
+                .block_on(self.connections[connection].link.changed(POLL_INTERVAL));
+            self.read(connection)?;
+            if self.connections[connection].done {
+                return Ok(QueryStatus::Finished);
             }
-            if !patient && self.is_blocked(seat)? {
+            if !until_done && self.is_blocked(connection)? {
                 // It may have been answered since it was looked at.
-                self.read(seat)?;
-                return Ok(match self.seats[seat].done {
-                    true => Rest::Finished,
-                    false => Rest::Blocked,
+                self.read(connection)?;
+                return Ok(match self.connections[connection].done {
+                    true => QueryStatus::Finished,
+                    false => QueryStatus::Blocked,
                 });
             }
             if Instant::now() > deadline {
                 let seconds = TIMEOUT.as_secs();
-                return Ok(Rest::Stuck(format!("was not answered within {seconds} s")));
+                return Ok(QueryStatus::Stuck(format!(
+                    "was not answered within {seconds} s"
+                )));
             }
         }
     }
 
-    fn results(&mut self, seat: Seat) -> Result<Results, StageError> {
-        let place = &mut self.seats[seat];
-        if !(place.busy && place.done) {
-            return Err(failure("there is no answer"));
+    fn results(&mut self, connection: ConnectionIndex) -> Result<Results, HarnessError> {
+        let state = &mut self.connections[connection];
+        if !(state.busy && state.done) {
+            return Err(harness_error("there is no answer"));
         }
-        place.busy = false;
-        Ok(std::mem::take(&mut place.results))
+        state.busy = false;
+        Ok(std::mem::take(&mut state.results))
     }
 
-    fn notices(&mut self, seat: Seat) -> Vec<Notice> {
-        std::mem::take(&mut self.seats[seat].notices)
+    fn notices(&mut self, connection: ConnectionIndex) -> Vec<Notice> {
+        std::mem::take(&mut self.connections[connection].notices)
     }
 
-    fn notifications(&mut self, seat: Seat) -> Vec<Notification> {
-        let taken = std::mem::take(&mut self.seats[seat].notifications);
-        let seat_of = |pid: i32| self.seats.iter().position(|place| place.link.pid() == pid);
-        let notification = |notified: message::Notified| Notification {
-            from: seat_of(notified.pid).ok_or(notified.pid.into()),
-            channel: notified.channel,
-            payload: notified.payload,
+    fn notifications(&mut self, connection: ConnectionIndex) -> Vec<Notification> {
+        let taken = std::mem::take(&mut self.connections[connection].notifications);
+        let connection_with_pid = |pid: i32| {
+            self.connections
+                .iter()
+                .position(|state| state.link.pid() == pid)
+        };
+        let notification = |received: message::NotificationResponse| Notification {
+            from: connection_with_pid(received.pid).ok_or(received.pid.into()),
+            channel: received.channel,
+            payload: received.payload,
         };
         taken.into_iter().map(notification).collect()
     }

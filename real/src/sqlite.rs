@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use rowlock_model::{Batch, Column, DbError, Dialect, ErrorClass, Reply, Row, Value};
+use rowlock_model::{BatchResult, Column, DbError, Dialect, ErrorClass, QueryResult, Row, Value};
 use sqlx::sqlite::{
     SqliteArguments, SqliteConnectOptions, SqliteConnection, SqliteError, SqliteJournalMode,
     SqliteRow, SqliteSynchronous,
@@ -17,8 +17,8 @@ use sqlx::{
 };
 
 use crate::error;
-use crate::session::Link;
-use crate::statement::{self, Transaction, tag_of};
+use crate::session::DriverConnection;
+use crate::statement::{self, TransactionTracker, command_tag};
 
 /// How SQLite makes changes atomic; a property of the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -64,27 +64,27 @@ impl SqliteTarget {
     }
 
     /// Opens the file.
-    pub(crate) async fn connect(&self) -> Result<SqliteLink, DbError> {
+    pub(crate) async fn connect(&self) -> Result<SqliteConn, DbError> {
         let options = self.options();
         let mut connection = SqliteConnection::connect_with(&options)
             .await
-            .map_err(|failure| error_of(&failure))?;
+            .map_err(|failure| convert_error(&failure))?;
         let rolled_back = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&rolled_back);
         connection
             .lock_handle()
             .await
-            .map_err(|failure| error_of(&failure))?
+            .map_err(|failure| convert_error(&failure))?
             .set_rollback_hook(move || flag.store(true, Ordering::Relaxed));
         let version = connection
             .fetch_one("SELECT sqlite_version()")
             .await
             .and_then(|row| row.try_get::<String, _>(0))
-            .map_err(|failure| error_of(&failure))?;
-        Ok(SqliteLink {
+            .map_err(|failure| convert_error(&failure))?;
+        Ok(SqliteConn {
             connection,
             rolled_back,
-            transaction: Transaction::default(),
+            transaction: TransactionTracker::default(),
             version,
         })
     }
@@ -98,11 +98,11 @@ impl SqliteTarget {
         let options = self.options().journal_mode(mode);
         let connection = SqliteConnection::connect_with(&options)
             .await
-            .map_err(|failure| error_of(&failure))?;
+            .map_err(|failure| convert_error(&failure))?;
         connection
             .close()
             .await
-            .map_err(|failure| error_of(&failure))
+            .map_err(|failure| convert_error(&failure))
     }
 
     fn options(&self) -> SqliteConnectOptions {
@@ -121,15 +121,15 @@ impl SqliteTarget {
 
 /// One open connection.
 #[derive(Debug)]
-pub(crate) struct SqliteLink {
+pub(crate) struct SqliteConn {
     connection: SqliteConnection,
     /// Set by SQLite whenever it rolls back, which some errors make it do by itself.
     rolled_back: Arc<AtomicBool>,
-    transaction: Transaction,
+    transaction: TransactionTracker,
     version: String,
 }
 
-impl SqliteLink {
+impl SqliteConn {
     /// `SQLite 3.46.0`.
     pub(crate) fn version(&self) -> String {
         format!("SQLite {}", self.version)
@@ -140,7 +140,7 @@ impl SqliteLink {
         let statement = (&mut self.connection)
             .prepare(text)
             .await
-            .map_err(|failure| error_of(&failure))?;
+            .map_err(|failure| convert_error(&failure))?;
         Ok(statement
             .columns()
             .iter()
@@ -151,8 +151,8 @@ impl SqliteLink {
             .collect())
     }
 
-    async fn run(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
-        let tag = tag_of(sql, Dialect::Sqlite);
+    async fn run(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        let tag = command_tag(sql, Dialect::Sqlite);
         if sql.contains('*') {
             // SQLite learns that others changed the schema when it runs a statement, and the columns of the
             // next one are asked for before that.
@@ -181,11 +181,12 @@ impl SqliteLink {
         }
         .await;
         let rolled_back = self.rolled_back.load(Ordering::Relaxed);
-        self.transaction.after(sql, result.is_ok(), rolled_back);
-        result.map_err(|failure| error_of(&failure))?;
+        self.transaction
+            .record_statement(sql, result.is_ok(), rolled_back);
+        result.map_err(|failure| convert_error(&failure))?;
         // The count of SQLite is that of the last change, whenever that was.
         let changes = matches!(&*tag, "INSERT" | "UPDATE" | "DELETE" | "REPLACE");
-        Ok(Reply {
+        Ok(QueryResult {
             columns,
             rows: rows.into(),
             affected: if changes { affected } else { 0 },
@@ -239,12 +240,12 @@ fn decode(row: &SqliteRow) -> Result<Row, sqlx::Error> {
         .collect()
 }
 
-fn error_of(failure: &sqlx::Error) -> DbError {
+fn convert_error(failure: &sqlx::Error) -> DbError {
     let sqlx::Error::Database(database) = failure else {
-        return error::of_sqlx(failure);
+        return error::from_sqlx(failure);
     };
     let code = database.code().unwrap_or_default();
-    let class = ErrorClass::of_sqlite(code.parse().unwrap_or(0));
+    let class = ErrorClass::from_sqlite_code(code.parse().unwrap_or(0));
     let message = match database.try_downcast_ref::<SqliteError>() {
         Some(sqlite) => sqlx::error::DatabaseError::message(sqlite).to_owned(),
         None => database.message().to_owned(),
@@ -252,17 +253,17 @@ fn error_of(failure: &sqlx::Error) -> DbError {
     DbError::new(class, &code, message)
 }
 
-impl Link for SqliteLink {
+impl DriverConnection for SqliteConn {
     fn dialect(&self) -> Dialect {
         Dialect::Sqlite
     }
 
-    async fn exec(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         self.run(sql, args).await
     }
 
-    async fn batch(&mut self, sql: &str) -> Result<Batch, DbError> {
-        let mut batch = Batch::default();
+    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
+        let mut batch = BatchResult::default();
         for statement in statement::split(sql) {
             match self.run(statement, &[]).await {
                 Ok(reply) => batch.replies.push(reply),
@@ -280,6 +281,6 @@ impl Link for SqliteLink {
         self.connection
             .close()
             .await
-            .map_err(|failure| error_of(&failure))
+            .map_err(|failure| convert_error(&failure))
     }
 }

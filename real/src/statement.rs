@@ -14,7 +14,7 @@ fn tokens(sql: &str, dialect: Dialect) -> impl Iterator<Item = (Range<usize>, &s
         while at < sql.len() {
             let rest = &sql[at..];
             let first = rest.chars().next()?;
-            let length = if let Some(end) = sql_text::opaque_end(sql, at, dialect) {
+            let length = if let Some(end) = sql_text::skip_quoted_or_comment(sql, at, dialect) {
                 end - at
             } else if first.is_alphanumeric() || first == '_' {
                 rest.find(|c: char| !c.is_alphanumeric() && c != '_' && c != '$')
@@ -67,7 +67,7 @@ pub(crate) fn split(sql: &str) -> Vec<&str> {
 }
 
 /// The first words of a statement in capitals.
-fn words(sql: &str, dialect: Dialect, n: usize) -> Vec<String> {
+fn leading_words(sql: &str, dialect: Dialect, n: usize) -> Vec<String> {
     tokens(sql, dialect)
         .take(n)
         .map(|(_, token)| token.to_ascii_uppercase())
@@ -75,8 +75,8 @@ fn words(sql: &str, dialect: Dialect, n: usize) -> Vec<String> {
 }
 
 /// The command tag that other servers would send.
-pub(crate) fn tag_of(sql: &str, dialect: Dialect) -> Arc<str> {
-    let first = words(sql, dialect, 4);
+pub(crate) fn command_tag(sql: &str, dialect: Dialect) -> Arc<str> {
+    let first = leading_words(sql, dialect, 4);
     let Some(verb) = first.first() else {
         return "".into();
     };
@@ -125,13 +125,13 @@ fn verb_after_with(sql: &str, dialect: Dialect) -> &'static str {
 
 /// Whether a transaction is open, followed from the statements that succeeded.
 #[derive(Debug, Default)]
-pub(crate) struct Transaction {
+pub(crate) struct TransactionTracker {
     begun: bool,
     /// Open savepoints; the outermost opens a transaction if there is none.
     savepoints: Vec<String>,
 }
 
-impl Transaction {
+impl TransactionTracker {
     /// The present status; SQLite has no failed transactions.
     pub(crate) fn status(&self) -> TransactionStatus {
         match self.begun || !self.savepoints.is_empty() {
@@ -141,25 +141,25 @@ impl Transaction {
     }
 
     /// Takes note of a statement. `rolled_back`: SQLite rolled everything back meanwhile.
-    pub(crate) fn after(&mut self, sql: &str, succeeded: bool, rolled_back: bool) {
-        let words = words(sql, Dialect::Sqlite, 4);
+    pub(crate) fn record_statement(&mut self, sql: &str, succeeded: bool, rolled_back: bool) {
+        let words = leading_words(sql, Dialect::Sqlite, 4);
         let word = |i: usize| words.get(i).map_or("", String::as_str);
         if !succeeded {
             if rolled_back {
-                *self = Transaction::default();
+                *self = TransactionTracker::default();
             }
             return;
         }
         match word(0) {
             "BEGIN" => self.begun = true,
-            "COMMIT" | "END" => *self = Transaction::default(),
+            "COMMIT" | "END" => *self = TransactionTracker::default(),
             "ROLLBACK" if words.iter().any(|w| w == "TO") => {
                 let name = words.last().map_or("", String::as_str);
                 if let Some(at) = self.savepoints.iter().rposition(|s| s == name) {
                     self.savepoints.truncate(at + 1);
                 }
             }
-            "ROLLBACK" => *self = Transaction::default(),
+            "ROLLBACK" => *self = TransactionTracker::default(),
             "SAVEPOINT" => self.savepoints.push(word(1).to_owned()),
             "RELEASE" => {
                 let name = match word(1) {
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_split_outside_of_quotes_and_triggers() {
+    fn scripts_split_outside_quotes_and_triggers() {
         let script = "INSERT INTO t VALUES ('a;b'); -- c;\n\
             CREATE TRIGGER g AFTER INSERT ON t BEGIN UPDATE t SET x = 1; END; ;SELECT 1";
         assert_eq!(
@@ -196,23 +196,23 @@ mod tests {
     #[test]
     fn tags_name_the_verb() {
         assert_eq!(
-            &*tag_of("-- x\n create unique index i on t(a)", Dialect::Sqlite),
+            &*command_tag("-- x\n create unique index i on t(a)", Dialect::Sqlite),
             "CREATE INDEX"
         );
         assert_eq!(
-            &*tag_of("WITH a AS (SELECT 1) DELETE FROM t", Dialect::Sqlite),
+            &*command_tag("WITH a AS (SELECT 1) DELETE FROM t", Dialect::Sqlite),
             "DELETE"
         );
-        assert_eq!(&*tag_of("END", Dialect::Sqlite), "COMMIT");
+        assert_eq!(&*command_tag("END", Dialect::Sqlite), "COMMIT");
         assert_eq!(
-            &*tag_of("start transaction read only", Dialect::MySql),
+            &*command_tag("start transaction read only", Dialect::MySql),
             "START TRANSACTION"
         );
     }
 
     #[test]
     fn savepoints_open_and_close_transactions() {
-        let mut transaction = Transaction::default();
+        let mut transaction = TransactionTracker::default();
         for (sql, open) in [
             ("SAVEPOINT a", true),
             ("SAVEPOINT b", true),
@@ -223,7 +223,7 @@ mod tests {
             ("RELEASE SAVEPOINT a", true),
             ("COMMIT", false),
         ] {
-            transaction.after(sql, true, false);
+            transaction.record_statement(sql, true, false);
             let expected = match open {
                 true => TransactionStatus::InTransaction,
                 false => TransactionStatus::Idle,

@@ -82,10 +82,10 @@ impl<M: Clone + Send + 'static> Tap<M> {
 
     /// Forgets all messages up to the last that `ends` an answer. What came after it without being
     /// asked for (the reason for which the server ended the session) stays.
-    pub(crate) fn forget_through(&self, ends: impl Fn(&M) -> bool) {
+    pub(crate) fn discard_through(&self, ends: impl Fn(&M) -> bool) {
         let messages = &mut self.lock().messages;
-        let answered = messages.iter().rposition(ends).map_or(0, |last| last + 1);
-        messages.drain(..answered);
+        let consumed = messages.iter().rposition(ends).map_or(0, |last| last + 1);
+        messages.drain(..consumed);
     }
 
     /// Takes all messages recorded so far.
@@ -95,7 +95,7 @@ impl<M: Clone + Send + 'static> Tap<M> {
 
     /// Waits until the last message is one that `ends` an answer, or the server has ended the
     /// connection.
-    pub(crate) async fn settled(&self, ends: impl Fn(&M) -> bool) {
+    pub(crate) async fn wait_for_response(&self, ends: impl Fn(&M) -> bool) {
         loop {
             let changed = self.changed.notified();
             {
@@ -126,12 +126,12 @@ impl<M: Clone + Send + 'static> Tap<M> {
     }
 
     /// Whether there is such a message among those recorded.
-    pub(crate) fn has(&self, what: impl Fn(&M) -> bool) -> bool {
-        self.lock().messages.iter().any(what)
+    pub(crate) fn has(&self, predicate: impl Fn(&M) -> bool) -> bool {
+        self.lock().messages.iter().any(predicate)
     }
 
     /// Whether the server has closed the connection.
-    pub(crate) fn ended(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.lock().ended
     }
 

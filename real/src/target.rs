@@ -7,8 +7,8 @@ use rowlock_model::{DbError, Dialect};
 use crate::error::UrlError;
 use crate::mysql::MySqlTarget;
 use crate::postgres::PostgresTarget;
-use crate::server::Flavour;
-use crate::session::RealSession;
+use crate::server::Flavor;
+use crate::session::LiveSession;
 use crate::sqlite::{Journal, SqliteTarget};
 
 /// A server to run on, as `--on` names it.
@@ -23,7 +23,7 @@ pub enum Target {
     /// A throwaway PostgreSQL server.
     Postgres,
     /// A throwaway MySQL or MariaDB server, of a version if one is named.
-    MySql(Flavour, Option<String>),
+    MySql(Flavor, Option<String>),
     /// A temporary SQLite file.
     Sqlite(Journal),
     /// A PostgreSQL database that is there already.
@@ -63,7 +63,7 @@ impl Target {
     pub fn dialect(&self) -> Dialect {
         match self {
             Target::Postgres | Target::PostgresUrl(_) => Dialect::Postgres,
-            Target::MySql(flavour, _) => flavour.dialect(),
+            Target::MySql(flavor, _) => flavor.dialect(),
             Target::MySqlUrl(_, dialect) => *dialect,
             Target::Sqlite(_) => Dialect::Sqlite,
         }
@@ -88,8 +88,8 @@ impl FromStr for Target {
         if version.is_none_or(is_number) {
             let version = version.map(str::to_owned);
             match name {
-                "mysql" => return Ok(Target::MySql(Flavour::MySql, version)),
-                "mariadb" => return Ok(Target::MySql(Flavour::MariaDb, version)),
+                "mysql" => return Ok(Target::MySql(Flavor::MySql, version)),
+                "mariadb" => return Ok(Target::MySql(Flavor::MariaDb, version)),
                 _ => {}
             }
         }
@@ -130,18 +130,18 @@ impl Connector {
     ///
     /// # Errors
     /// The server refused or could not be reached.
-    pub async fn connect(&self, application_name: Option<&str>) -> Result<RealSession, DbError> {
+    pub async fn connect(&self, application_name: Option<&str>) -> Result<LiveSession, DbError> {
         match self {
             Connector::Postgres(target) => {
                 let link = match application_name {
                     Some(name) => target.with_application_name(name).connect().await?,
                     None => target.connect().await?,
                 };
-                Ok(RealSession::on_postgres(link.keep_prepared()))
+                Ok(LiveSession::from_postgres(link.with_statement_cache()))
             }
             // The protocol has no name for a connection.
-            Connector::MySql(target) => Ok(RealSession::on_mysql(target.connect().await?)),
-            Connector::Sqlite(target) => Ok(RealSession::on_sqlite(target.connect().await?)),
+            Connector::MySql(target) => Ok(LiveSession::from_mysql(target.connect().await?)),
+            Connector::Sqlite(target) => Ok(LiveSession::from_sqlite(target.connect().await?)),
         }
     }
 }
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_error_repeats_a_password() {
+    fn errors_do_not_reveal_passwords() {
         for text in [
             "postgres://u:s3cret@[broken/db",
             "postgres://u:s3cret@host:port/db",

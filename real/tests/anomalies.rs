@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex};
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use needs::needs;
-use rowlock_real::server::{Flavour, Installed, installed};
-use rowlock_real::{Journal, RealStage, Target};
+use rowlock_real::server::{Flavor, Installed, installed};
+use rowlock_real::{Journal, LiveHarness, Target};
 use rowlock_scenarios::anomaly::{self, Anomaly, Cell};
 
 /// Stages that no test uses at present, by the server that they are on.
-type Stages = Arc<Mutex<Vec<(String, RealStage)>>>;
+type HarnessPool = Arc<Mutex<Vec<(String, LiveHarness)>>>;
 
 fn read(name: &str) -> String {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sim/tests/anomalies");
@@ -29,7 +29,7 @@ fn main() {
     let anomalies: Arc<Vec<Anomaly>> = Arc::new(anomalies);
     let cells = Cell::parse(&read("matrix.tsv")).expect("a matrix");
     let found = installed();
-    let stages = Stages::default();
+    let harnesses = HarnessPool::default();
     let mut levels: Vec<Vec<Cell>> = Vec::new();
     for cell in cells {
         let same = |other: &Cell| {
@@ -48,25 +48,25 @@ fn main() {
             level,
             ..
         } = cells[0].clone();
-        let (anomalies, stages) = (Arc::clone(&anomalies), Arc::clone(&stages));
+        let (anomalies, harnesses) = (Arc::clone(&anomalies), Arc::clone(&harnesses));
         let (target, name) = target(&engine, &version, &level);
         let dialect = target.dialect();
         let trial = Trial::test(format!("{engine} {version}, {level}"), move || {
-            observe(&stages, &target, &name, &anomalies, &cells)
+            observe(&harnesses, &target, &name, &anomalies, &cells)
         });
-        match optional(&engine, &version, &found) {
+        match skip_reason(&engine, &version, &found) {
             Some(reason) => trial.with_kind(reason).with_ignored_flag(true),
             None => needs(trial, dialect, &found),
         }
     });
     let conclusion = libtest_mimic::run(&arguments, trials.collect());
     // Servers end before the process does.
-    drop(stages);
+    drop(harnesses);
     conclusion.exit();
 }
 
 /// Why a level is not required here.
-fn optional(engine: &str, version: &str, found: &[Installed]) -> Option<String> {
+fn skip_reason(engine: &str, version: &str, found: &[Installed]) -> Option<String> {
     let wanted = format!("MariaDB {}", release(version));
     let is_newer = engine == "MariaDB" && !wanted.ends_with("10.11");
     let is_there = found
@@ -85,11 +85,11 @@ fn release(version: &str) -> &str {
 /// The server of a level, and a name for it.
 fn target(engine: &str, version: &str, level: &str) -> (Target, String) {
     match engine {
-        "MySQL" => (Target::MySql(Flavour::MySql, None), engine.to_owned()),
+        "MySQL" => (Target::MySql(Flavor::MySql, None), engine.to_owned()),
         "MariaDB" => {
             let release = release(version).to_owned();
             let name = format!("{engine} {release}");
-            (Target::MySql(Flavour::MariaDb, Some(release)), name)
+            (Target::MySql(Flavor::MariaDb, Some(release)), name)
         }
         _ => {
             let journal = match level.starts_with("WAL") {
@@ -102,37 +102,37 @@ fn target(engine: &str, version: &str, level: &str) -> (Target, String) {
 }
 
 fn observe(
-    stages: &Stages,
+    harnesses: &HarnessPool,
     target: &Target,
     name: &str,
     anomalies: &[Anomaly],
     cells: &[Cell],
 ) -> Result<(), Failed> {
     let idle = {
-        let mut stages = stages.lock().expect("no panic while locked");
-        let at = stages.iter().position(|(n, _)| n == name);
-        at.map(|at| stages.remove(at).1)
+        let mut harnesses = harnesses.lock().expect("no panic while locked");
+        let at = harnesses.iter().position(|(n, _)| n == name);
+        at.map(|at| harnesses.remove(at).1)
     };
-    let mut stage = match idle {
-        Some(stage) => stage,
-        None => RealStage::open(target)?,
+    let mut harness = match idle {
+        Some(harness) => harness,
+        None => LiveHarness::open(target)?,
     };
     let mut differences = Vec::new();
     for cell in cells {
         let anomaly = anomalies.iter().find(|a| a.name == cell.anomaly);
         let anomaly = anomaly.ok_or_else(|| format!("no script for {}", cell.anomaly))?;
-        let mut level = cell.conditions()?;
-        let mut got = anomaly::run(&mut stage, anomaly, &level)?;
+        let mut level = cell.settings()?;
+        let mut got = anomaly::run(&mut harness, anomaly, &level)?;
         if cell.difference(&got).is_some() && level.busy_timeout.is_some() {
             level.latest_first = true;
-            got = anomaly::run(&mut stage, anomaly, &level)?;
+            got = anomaly::run(&mut harness, anomaly, &level)?;
         }
         if let Some(difference) = cell.difference(&got) {
             differences.push(format!("{}: {difference}", cell.anomaly));
         }
     }
-    let mut stages = stages.lock().expect("no panic while locked");
-    stages.push((name.to_owned(), stage));
+    let mut harnesses = harnesses.lock().expect("no panic while locked");
+    harnesses.push((name.to_owned(), harness));
     match differences.is_empty() {
         true => Ok(()),
         false => Err(differences.join("\n").into()),

@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex};
 use libtest_mimic::{Arguments, Failed, Trial};
 use needs::needs;
 use rowlock_model::Dialect;
-use rowlock_real::server::{Flavour, installed};
-use rowlock_real::{Journal, RealStage, Target};
-use rowlock_scenarios::replay::{Conclusion, Replay, Script, StepVerdict, replay};
+use rowlock_real::server::{Flavor, installed};
+use rowlock_real::{Journal, LiveHarness, Target};
+use rowlock_scenarios::replay::{Conclusion, Replay, ReplaySource, StepVerdict, replay};
 use rowlock_scenarios::scenario::{Case, Scenario};
 use rowlock_scenarios::source::Source;
 
@@ -26,12 +26,12 @@ const ATTEMPTS: usize = 20;
 
 /// Stages that no test uses at present. Each is a server of its own: what one schedule does must
 /// not show in another's snapshots.
-type Stages = Arc<Mutex<Vec<(Dialect, RealStage)>>>;
+type HarnessPool = Arc<Mutex<Vec<(Dialect, LiveHarness)>>>;
 
 fn main() {
     let arguments = Arguments::from_args();
     let found = installed();
-    let stages = Stages::default();
+    let harnesses = HarnessPool::default();
     let mut trials = Vec::new();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
     for file in ["bugs", "locks"]
@@ -47,8 +47,8 @@ fn main() {
             let case = Arc::new(case);
             for index in 0..case.pinned.len() {
                 let title = title(&name, &case, index);
-                let (pinned, stages) = (Arc::clone(&case), Arc::clone(&stages));
-                let trial = Trial::test(title, move || confirm(&stages, &pinned, index));
+                let (pinned, harnesses) = (Arc::clone(&case), Arc::clone(&harnesses));
+                let trial = Trial::test(title, move || confirm(&harnesses, &pinned, index));
                 let pooled = case.pooler > 0;
                 let trial = needs(trial, database, &found);
                 trials.push(needs_pooler::needs_pooler(trial, pooled));
@@ -58,7 +58,7 @@ fn main() {
     assert!(!trials.is_empty(), "the corpus has pinned schedules");
     let conclusion = libtest_mimic::run(&arguments, trials);
     // Servers end before the process does.
-    drop(stages);
+    drop(harnesses);
     conclusion.exit();
 }
 
@@ -83,19 +83,22 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn confirm(stages: &Stages, case: &Case, index: usize) -> Result<(), Failed> {
+fn confirm(harnesses: &HarnessPool, case: &Case, index: usize) -> Result<(), Failed> {
     let idle = {
-        let mut stages = stages.lock().expect("no panic while locked");
-        let at = stages.iter().position(|(d, _)| *d == case.database);
-        at.map(|at| stages.remove(at).1)
+        let mut harnesses = harnesses.lock().expect("no panic while locked");
+        let at = harnesses.iter().position(|(d, _)| *d == case.database);
+        at.map(|at| harnesses.remove(at).1)
     };
-    let mut stage = match idle {
-        Some(stage) => stage,
-        None => RealStage::open(&target(case.database))?,
+    let mut harness = match idle {
+        Some(harness) => harness,
+        None => LiveHarness::open(&target(case.database))?,
     };
     let mut last = None;
     for _ in 0..ATTEMPTS {
-        let run = replay(&mut stage, Script::Pinned(case, &case.pinned[index]))?;
+        let run = replay(
+            &mut harness,
+            ReplaySource::Pinned(case, &case.pinned[index]),
+        )?;
         let other_branch = run
             .steps
             .iter()
@@ -105,8 +108,8 @@ fn confirm(stages: &Stages, case: &Case, index: usize) -> Result<(), Failed> {
             break;
         }
     }
-    let mut stages = stages.lock().expect("no panic while locked");
-    stages.push((case.database, stage));
+    let mut harnesses = harnesses.lock().expect("no panic while locked");
+    harnesses.push((case.database, harness));
     match last {
         Some(run) if run.conclusion == Conclusion::Confirmed => Ok(()),
         Some(run) => Err(report(&run).into()),
@@ -118,8 +121,8 @@ fn confirm(stages: &Stages, case: &Case, index: usize) -> Result<(), Failed> {
 fn target(database: Dialect) -> Target {
     match database {
         Dialect::Postgres => Target::Postgres,
-        Dialect::MySql => Target::MySql(Flavour::MySql, None),
-        Dialect::MariaDb => Target::MySql(Flavour::MariaDb, Some("10.11".to_owned())),
+        Dialect::MySql => Target::MySql(Flavor::MySql, None),
+        Dialect::MariaDb => Target::MySql(Flavor::MariaDb, Some("10.11".to_owned())),
         Dialect::Sqlite => Target::Sqlite(Journal::Rollback),
     }
 }
@@ -139,20 +142,26 @@ fn report(run: &Replay) -> String {
         text.push_str(&format!("  {}  {}\n", step.token, outcomes.join("; ")));
         match &step.verdict {
             StepVerdict::Same => {}
-            StepVerdict::Differs { expected, got } => {
+            StepVerdict::Differs {
+                expected,
+                actual: got,
+            } => {
                 text.push_str(&format!("    differs: expected {expected}, got {got}\n"));
             }
-            StepVerdict::OtherBranch { expected, got } => {
+            StepVerdict::OtherBranch {
+                expected,
+                actual: got,
+            } => {
                 text.push_str(&format!(
                     "    other branch: expected {expected}, got {got}\n"
                 ));
             }
         }
     }
-    for query in run.finals.iter().filter(|query| !query.same) {
+    for query in run.finals.iter().filter(|query| !query.matches) {
         text.push_str(&format!(
             "  {}\n    expected {}, got {}\n",
-            query.sql, query.expected, query.got
+            query.sql, query.expected, query.actual
         ));
     }
     text

@@ -13,27 +13,27 @@ use std::sync::{Arc, Mutex};
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use needs::needs;
-use rowlock_real::RealStage;
-use rowlock_real::server::{self, Flavour, MySqlServer};
+use rowlock_real::LiveHarness;
+use rowlock_real::server::{self, Flavor, MySqlServer};
 use rowlock_scenarios::mysqltest;
 
 const EQUAL: &str = include_str!("mysqltest/equal.txt");
 
 /// Stages without special options that no test uses at present.
-type Stages = Arc<Mutex<Vec<(Flavour, RealStage)>>>;
+type HarnessPool = Arc<Mutex<Vec<(Flavor, LiveHarness)>>>;
 
 fn main() {
     let arguments = Arguments::from_args();
     let found = server::installed();
     let required = std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|v| v != "0");
-    let stages = Stages::default();
+    let harnesses = HarnessPool::default();
     let mut roots: Vec<(&str, Option<PathBuf>)> = Vec::new();
     let mut trials = Vec::new();
     for line in EQUAL.lines().filter(|line| !line.starts_with('#')) {
         let (tree, file) = line.split_once(' ').expect("tree and file");
-        let flavour = match tree {
-            "mysql" => Flavour::MySql,
-            _ => Flavour::MariaDb,
+        let flavor = match tree {
+            "mysql" => Flavor::MySql,
+            _ => Flavor::MariaDb,
         };
         if !roots.iter().any(|(known, _)| *known == tree) {
             let root = if arguments.list { None } else { fetch(tree) };
@@ -42,21 +42,21 @@ fn main() {
         let root = roots.iter().find(|(known, _)| *known == tree);
         let root = root.and_then(|(_, root)| root.clone());
         let is_missing = root.is_none();
-        let (stages, name) = (Arc::clone(&stages), file.to_owned());
+        let (harnesses, name) = (Arc::clone(&harnesses), file.to_owned());
         let trial = Trial::test(format!("{tree}/{file}"), move || {
             let root = root.ok_or("its tree cannot be fetched: see ./provision")?;
-            one(&stages, flavour, &root, &name)
+            run_test_file(&harnesses, flavor, &root, &name)
         });
         trials.push(match is_missing && !required {
             true => trial
                 .with_kind("its tree cannot be fetched: see ./provision")
                 .with_ignored_flag(true),
-            false => needs(trial, flavour.dialect(), &found),
+            false => needs(trial, flavor.dialect(), &found),
         });
     }
     let conclusion = libtest_mimic::run(&arguments, trials);
     // Servers end before the process does.
-    drop(stages);
+    drop(harnesses);
     conclusion.exit();
 }
 
@@ -73,37 +73,42 @@ fn fetch(tree: &str) -> Option<PathBuf> {
     server::test_tree(&name)
 }
 
-fn one(stages: &Stages, flavour: Flavour, root: &Path, file: &str) -> Result<(), Failed> {
+fn run_test_file(
+    harnesses: &HarnessPool,
+    flavor: Flavor,
+    root: &Path,
+    file: &str,
+) -> Result<(), Failed> {
     let script = root.join(file);
-    let options = mysqltest::options_of(&script);
-    let version = (flavour == Flavour::MariaDb).then_some("10.11");
+    let options = mysqltest::server_options(&script);
+    let version = (flavor == Flavor::MariaDb).then_some("10.11");
     let idle = {
-        let mut stages = stages.lock().expect("no panic while locked");
-        let at = stages
+        let mut harnesses = harnesses.lock().expect("no panic while locked");
+        let at = harnesses
             .iter()
-            .position(|(f, _)| *f == flavour && options.is_empty());
-        at.map(|at| stages.remove(at).1)
+            .position(|(f, _)| *f == flavor && options.is_empty());
+        at.map(|at| harnesses.remove(at).1)
     };
-    let mut stage = match idle {
-        Some(stage) => stage,
+    let mut harness = match idle {
+        Some(harness) => harness,
         None => {
-            let server = MySqlServer::start_with(flavour, version, &options)?;
-            RealStage::on_mysql_server(Arc::new(server))?
+            let server = MySqlServer::start_with(flavor, version, &options)?;
+            LiveHarness::on_mysql_server(Arc::new(server))?
         }
     };
-    let run = mysqltest::run(&mut stage, &script, root);
+    let run = mysqltest::run(&mut harness, &script, root);
     if options.is_empty() && run.error.is_none() {
-        let mut stages = stages.lock().expect("no panic while locked");
-        stages.push((flavour, stage));
+        let mut harnesses = harnesses.lock().expect("no panic while locked");
+        harnesses.push((flavor, harness));
     }
-    let result = mysqltest::result_of(&script).ok_or("there is no result")?;
+    let result = mysqltest::result_file(&script).ok_or("there is no result")?;
     let expected = std::fs::read(result)?;
     let expected = String::from_utf8_lossy(&expected);
     if let Some(error) = run.error {
         let last: Vec<&str> = run.output.lines().rev().take(3).collect();
         return Err(format!("{error}\nafter: {last:?}").into());
     }
-    match mysqltest::difference(&expected, &run.output) {
+    match mysqltest::first_difference(&expected, &run.output) {
         None => Ok(()),
         Some((line, expected, got)) => {
             Err(format!("line {line}:\n  - {expected}\n  + {got}").into())

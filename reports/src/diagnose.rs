@@ -36,12 +36,12 @@ impl Diagnostic {
     }
 
     /// Draws it, without a newline at the end.
-    pub fn render(&self, colour: bool, width: usize) -> String {
+    pub fn render(&self, color: bool, width: usize) -> String {
         let mut report = vec![self.primary()];
         if let Some(help) = &self.help {
             report.push(Group::with_title(Level::HELP.secondary_title(help)));
         }
-        let renderer = if colour {
+        let renderer = if color {
             Renderer::styled()
         } else {
             Renderer::plain()
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_a_place_and_a_place_without_sense() {
+    fn renders_missing_and_invalid_spans() {
         let whole = Diagnostic::file("x.toml", "no such file");
         expect!["error: x.toml: no such file"].assert_eq(&whole.render(false, 80));
         let mut odd = Diagnostic::file("x.toml", "cut short");

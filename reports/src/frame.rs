@@ -12,18 +12,18 @@ pub struct Frame {
     /// The label of the session or process; empty for the clock.
     pub actor: String,
     /// What kind of event it is.
-    pub kind: Kind,
+    pub kind: EventKind,
     /// The name of the step, if it has one.
     pub step: Option<String>,
     /// What was sent.
     pub statement: Option<Statement>,
     /// What became of it.
-    pub outcome: Option<Said>,
+    pub outcome: Option<OutcomeText>,
 }
 
 /// The kinds of events, as choices name them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum EventKind {
     /// A process goes on.
     Step,
     /// A session goes on whose lock was granted.
@@ -56,7 +56,7 @@ pub enum Kind {
 
 /// An outcome in words, and how it is meant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct OutcomeText {
     /// The words: `1 affected`, `waits for worker-1`.
     pub text: String,
     /// How it is meant.
@@ -69,90 +69,90 @@ pub enum Tone {
     /// Done.
     Done,
     /// Refused, or lost.
-    Refused,
+    Failed,
     /// Blocked.
     Waits,
 }
 
-impl Said {
+impl OutcomeText {
     /// The outcome as files write it, with the server's message and the blockers.
-    pub fn of(outcome: &Outcome) -> Said {
+    pub fn from_outcome(outcome: &Outcome) -> OutcomeText {
         let (text, tone) = match outcome {
             Outcome::Done(_) => (one_line(&outcome.to_string()), Tone::Done),
             Outcome::Failed(error) if error.message.is_empty() => {
-                (outcome.to_string(), Tone::Refused)
+                (outcome.to_string(), Tone::Failed)
             }
             Outcome::Failed(error) => (
                 one_line(&format!("{outcome}: {}", error.message)),
-                Tone::Refused,
+                Tone::Failed,
             ),
-            Outcome::Waits(behind) if behind.is_empty() => ("waits".to_owned(), Tone::Waits),
-            Outcome::Waits(behind) => (format!("waits for {}", behind.join(", ")), Tone::Waits),
+            Outcome::Waits(blockers) if blockers.is_empty() => ("waits".to_owned(), Tone::Waits),
+            Outcome::Waits(blockers) => (format!("waits for {}", blockers.join(", ")), Tone::Waits),
             Outcome::Pauses(row) if row.is_empty() => ("pauses".to_owned(), Tone::Waits),
             Outcome::Pauses(row) => (format!("pauses before {row}"), Tone::Waits),
         };
-        Said { text, tone }
+        OutcomeText { text, tone }
     }
 }
 
-impl Kind {
+impl EventKind {
     /// The kind of a choice.
-    pub fn of(choice: &Choice) -> Kind {
+    pub fn from_choice(choice: &Choice) -> EventKind {
         match *choice {
-            Choice::Step(..) => Kind::Step,
-            Choice::Resume(_) => Kind::Resume,
-            Choice::Continue(_) => Kind::Continue,
-            Choice::Route(_, backend) => Kind::Route(backend),
-            Choice::Deadlock(_) => Kind::Deadlock,
-            Choice::Expire(_) => Kind::Expire,
-            Choice::Late(_) => Kind::Late,
-            Choice::Cancel(..) => Kind::Cancel,
-            Choice::Crash(_) => Kind::Crash,
-            Choice::Notice(_) => Kind::Notice,
-            Choice::Kill(_) => Kind::Kill,
-            Choice::Lose(_, _, loss) => Kind::Lose(loss),
-            Choice::Advance(micros) => Kind::Advance(micros),
+            Choice::Step(..) => EventKind::Step,
+            Choice::Resume(_) => EventKind::Resume,
+            Choice::Continue(_) => EventKind::Continue,
+            Choice::Route(_, backend) => EventKind::Route(backend),
+            Choice::Deadlock(_) => EventKind::Deadlock,
+            Choice::Expire(_) => EventKind::Expire,
+            Choice::Late(_) => EventKind::Late,
+            Choice::Cancel(..) => EventKind::Cancel,
+            Choice::Crash(_) => EventKind::Crash,
+            Choice::Notice(_) => EventKind::Notice,
+            Choice::Kill(_) => EventKind::Kill,
+            Choice::Lose(_, _, loss) => EventKind::Lose(loss),
+            Choice::Advance(micros) => EventKind::Advance(micros),
         }
     }
 
     /// Its name in machine-readable reports.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Step => "step",
-            Kind::Resume => "resume",
-            Kind::Continue => "continue",
-            Kind::Route(_) => "route",
-            Kind::Deadlock => "deadlock",
-            Kind::Expire => "expire",
-            Kind::Late => "late",
-            Kind::Cancel => "cancel",
-            Kind::Crash => "crash",
-            Kind::Notice => "notice",
-            Kind::Kill => "kill",
-            Kind::Lose(_) => "lose",
-            Kind::Advance(_) => "advance",
-            Kind::Observe => "observe",
+            EventKind::Step => "step",
+            EventKind::Resume => "resume",
+            EventKind::Continue => "continue",
+            EventKind::Route(_) => "route",
+            EventKind::Deadlock => "deadlock",
+            EventKind::Expire => "expire",
+            EventKind::Late => "late",
+            EventKind::Cancel => "cancel",
+            EventKind::Crash => "crash",
+            EventKind::Notice => "notice",
+            EventKind::Kill => "kill",
+            EventKind::Lose(_) => "lose",
+            EventKind::Advance(_) => "advance",
+            EventKind::Observe => "observe",
         }
     }
 }
 
 impl Frame {
     /// What is drawn of an event.
-    pub fn of(event: &Event) -> Frame {
+    pub fn from_event(event: &Event) -> Frame {
         Frame {
             actor: event.actor.to_string(),
             kind: match event.choice {
-                Choice::Advance(0) if event.statement.is_some() => Kind::Observe,
-                choice => Kind::of(&choice),
+                Choice::Advance(0) if event.statement.is_some() => EventKind::Observe,
+                choice => EventKind::from_choice(&choice),
             },
             step: event.step.as_deref().map(str::to_owned),
             statement: event.statement.clone(),
-            outcome: event.outcome.as_ref().map(Said::of),
+            outcome: event.outcome.as_ref().map(OutcomeText::from_outcome),
         }
     }
 
     /// What is drawn of a schedule.
-    pub fn all(events: &[Event]) -> Vec<Frame> {
-        events.iter().map(Frame::of).collect()
+    pub fn from_events(events: &[Event]) -> Vec<Frame> {
+        events.iter().map(Frame::from_event).collect()
     }
 }

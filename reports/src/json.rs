@@ -58,7 +58,7 @@ pub(crate) struct CaseKeys<'a> {
 }
 
 impl<'a> CaseKeys<'a> {
-    pub(crate) fn of(case: &'a Case) -> CaseKeys<'a> {
+    pub(crate) fn from_case(case: &'a Case) -> CaseKeys<'a> {
         CaseKeys {
             file: &case.file,
             variant: case.variant.as_deref(),
@@ -109,12 +109,12 @@ pub fn case(result: &CaseResult) -> String {
     line(&CaseObject {
         schema: SCHEMA,
         r#type: "case",
-        case: CaseKeys::of(&result.case),
+        case: CaseKeys::from_case(&result.case),
         title: &result.case.title,
         verdict,
         expected: &result.expected,
         found: &result.found,
-        met: result.met,
+        met: result.as_expected,
         property: violation.map(|v| v.property.as_str()),
         detail: why,
         notes: &result.notes,
@@ -184,10 +184,10 @@ fn step<'a>(
     StepObject {
         schema: SCHEMA,
         r#type: "step",
-        case: case.map(CaseKeys::of),
+        case: case.map(CaseKeys::from_case),
         schedule,
         index,
-        event: Frame::of(event).kind.name(),
+        event: Frame::from_event(event).kind.name(),
         session: &event.actor,
         step: event.step.as_deref(),
         sql: statement.map(|s| &*s.sql),
@@ -211,7 +211,7 @@ fn step<'a>(
             _ => None,
         },
         waits_for: match &event.outcome {
-            Some(Outcome::Waits(behind)) => Some(behind),
+            Some(Outcome::Waits(blockers)) => Some(blockers),
             _ => None,
         },
         matters,
@@ -248,10 +248,10 @@ pub fn summary(tally: &Tally, exit_code: u8) -> String {
         schema: SCHEMA,
         r#type: "summary",
         cases: tally.cases,
-        met: tally.met,
+        met: tally.as_expected,
         holds: tally.holds,
         violated: tally.violated,
-        open: tally.open,
+        open: tally.inconclusive,
         pinned: tally.pinned,
         pinned_same: tally.pinned_same,
         exit_code,
@@ -322,7 +322,7 @@ pub fn spec_permutation(
         difference: difference.map(|d| DifferenceObject {
             line: d.line,
             expected: d.expected.as_deref(),
-            got: d.got.as_deref(),
+            got: d.actual.as_deref(),
         }),
     })
 }
@@ -388,7 +388,7 @@ mod tests {
             },
             expected: "holds".into(),
             found: "x".into(),
-            met: false,
+            as_expected: false,
             exploration: verdict.map(|verdict| Exploration {
                 verdict,
                 bounds: Bounds::default(),

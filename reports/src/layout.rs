@@ -8,7 +8,7 @@ pub fn width(text: &str) -> usize {
 }
 
 /// `text` cut to at most `limit` columns, with `…` as its last column if anything was cut.
-pub fn cut(text: &str, limit: usize) -> String {
+pub fn truncate(text: &str, limit: usize) -> String {
     if width(text) <= limit {
         return text.to_owned();
     }
@@ -30,12 +30,12 @@ pub fn cut(text: &str, limit: usize) -> String {
 }
 
 /// Spaces that fill `text` up to `columns`.
-pub fn filler(text: &str, columns: usize) -> String {
+pub fn padding(text: &str, columns: usize) -> String {
     " ".repeat(columns.saturating_sub(width(text)))
 }
 
 /// `1234567` as `1,234,567`.
-pub fn grouped(n: u64) -> String {
+pub fn with_separators(n: u64) -> String {
     let digits = n.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
     for (i, c) in digits.chars().enumerate() {
@@ -48,8 +48,12 @@ pub fn grouped(n: u64) -> String {
 }
 
 /// `1 state`, `2 states`.
-pub fn counted(n: u64, noun: &str) -> String {
-    format!("{} {noun}{}", grouped(n), if n == 1 { "" } else { "s" })
+pub fn pluralize(n: u64, noun: &str) -> String {
+    format!(
+        "{} {noun}{}",
+        with_separators(n),
+        if n == 1 { "" } else { "s" }
+    )
 }
 
 /// Microseconds as a duration: `30s`, `1.5s`, `250ms`, `7us`.
@@ -76,18 +80,18 @@ mod tests {
 
     #[test]
     fn cuts_by_columns_not_by_characters() {
-        assert_eq!(cut("abcdef", 6), "abcdef");
-        assert_eq!(cut("abcdefg", 6), "abcde…");
+        assert_eq!(truncate("abcdef", 6), "abcdef");
+        assert_eq!(truncate("abcdefg", 6), "abcde…");
         // Each of these takes two columns.
-        assert_eq!(cut("行行行行", 6), "行行…");
-        assert_eq!(cut("abc", 0), "");
+        assert_eq!(truncate("行行行行", 6), "行行…");
+        assert_eq!(truncate("abc", 0), "");
     }
 
     #[test]
     fn numbers_and_durations() {
-        assert_eq!(grouped(999), "999");
-        assert_eq!(grouped(1_234_567), "1,234,567");
-        assert_eq!(counted(1, "state"), "1 state");
+        assert_eq!(with_separators(999), "999");
+        assert_eq!(with_separators(1_234_567), "1,234,567");
+        assert_eq!(pluralize(1, "state"), "1 state");
         assert_eq!(duration(30_000_000), "30s");
         assert_eq!(duration(1_500_000), "1.5s");
         assert_eq!(duration(250_000), "250ms");

@@ -22,5 +22,5 @@ pub mod timeline;
 pub use diagnose::Diagnostic;
 pub use frame::Frame;
 pub use style::Palette;
-pub use terminal::{Case, CaseResult, Columns, Manner, Tally};
-pub use timeline::Lanes;
+pub use terminal::{Case, CaseResult, Columns, RenderOptions, Tally};
+pub use timeline::Timeline;

@@ -4,7 +4,7 @@ use rowlock_model::schedule::Statement;
 use rowlock_scenarios::pinned::{Expected, Pinned, PinnedAction, SessionRef, session_label};
 use rowlock_scenarios::scenario::{Step, StepAction};
 
-use crate::frame::{Frame, Kind, Said, Tone};
+use crate::frame::{EventKind, Frame, OutcomeText, Tone};
 
 /// The events of a pinned schedule, each followed by the waiters that it lets go on.
 pub fn frames(pinned: &Pinned) -> Vec<Frame> {
@@ -12,24 +12,24 @@ pub fn frames(pinned: &Pinned) -> Vec<Frame> {
     for event in &pinned.events {
         let mut frame = frame(pinned, event.action);
         frame.outcome = match frame.kind {
-            Kind::Crash | Kind::Notice | Kind::Kill | Kind::Advance(_) => None,
-            _ => said(&event.expected.own),
+            EventKind::Crash | EventKind::Notice | EventKind::Kill | EventKind::Advance(_) => None,
+            _ => outcome_text(&event.expected.own),
         };
         frames.push(frame);
-        for (session, step, expected) in &event.expected.then {
+        for (session, step, expected) in &event.expected.resumed {
             frames.push(Frame {
                 actor: session_label(&pinned.processes, *session),
-                kind: Kind::Resume,
-                step: Some(step_of(pinned, session.process, *step).name.to_string()),
+                kind: EventKind::Resume,
+                step: Some(step_at(pinned, session.process, *step).name.to_string()),
                 statement: None,
-                outcome: said(expected),
+                outcome: outcome_text(expected),
             });
         }
     }
     frames
 }
 
-fn step_of(pinned: &Pinned, process: usize, step: usize) -> &Step {
+fn step_at(pinned: &Pinned, process: usize, step: usize) -> &Step {
     &pinned.processes[process].steps()[step]
 }
 
@@ -40,14 +40,14 @@ fn frame(pinned: &Pinned, action: PinnedAction) -> Frame {
     };
     let (session, kind, step) = match action {
         PinnedAction::Step(p, s) | PinnedAction::Lose(p, s, _) => {
-            let step = step_of(pinned, p, s);
+            let step = step_at(pinned, p, s);
             let session = SessionRef {
                 process: p,
                 session: step.session,
             };
             let kind = match action {
-                PinnedAction::Lose(_, _, loss) => Kind::Lose(loss),
-                _ => Kind::Step,
+                PinnedAction::Lose(_, _, loss) => EventKind::Lose(loss),
+                _ => EventKind::Step,
             };
             (session, kind, Some(step))
         }
@@ -55,31 +55,31 @@ fn frame(pinned: &Pinned, action: PinnedAction) -> Frame {
             let observer = &pinned.observers[observer];
             return Frame {
                 step: Some(format!("?{}", observer.name)),
-                ..bare(String::new(), Kind::Observe)
+                ..empty_frame(String::new(), EventKind::Observe)
             };
         }
         PinnedAction::Advance(by) => {
             let micros = i64::try_from(by.as_micros()).unwrap_or(i64::MAX);
-            return bare(String::new(), Kind::Advance(micros));
+            return empty_frame(String::new(), EventKind::Advance(micros));
         }
-        PinnedAction::Crash(p) => (process(p), Kind::Crash, None),
-        PinnedAction::Notice(p) => (process(p), Kind::Notice, None),
-        PinnedAction::Kill(session) => (session, Kind::Kill, None),
-        PinnedAction::Deadlock(session) => (session, Kind::Deadlock, None),
-        PinnedAction::Expire(session) => (session, Kind::Expire, None),
-        PinnedAction::Resume(session) => (session, Kind::Resume, None),
-        PinnedAction::Continue(session) => (session, Kind::Continue, None),
-        PinnedAction::Route(session, backend) => (session, Kind::Route(backend), None),
-        PinnedAction::Late(session) => (session, Kind::Late, None),
+        PinnedAction::Crash(p) => (process(p), EventKind::Crash, None),
+        PinnedAction::Notice(p) => (process(p), EventKind::Notice, None),
+        PinnedAction::Kill(session) => (session, EventKind::Kill, None),
+        PinnedAction::Deadlock(session) => (session, EventKind::Deadlock, None),
+        PinnedAction::Expire(session) => (session, EventKind::Expire, None),
+        PinnedAction::Resume(session) => (session, EventKind::Resume, None),
+        PinnedAction::Continue(session) => (session, EventKind::Continue, None),
+        PinnedAction::Route(session, backend) => (session, EventKind::Route(backend), None),
+        PinnedAction::Late(session) => (session, EventKind::Late, None),
     };
     Frame {
         step: step.map(|step| step.name.to_string()),
         statement: step.and_then(statement),
-        ..bare(session_label(&pinned.processes, session), kind)
+        ..empty_frame(session_label(&pinned.processes, session), kind)
     }
 }
 
-fn bare(actor: String, kind: Kind) -> Frame {
+fn empty_frame(actor: String, kind: EventKind) -> Frame {
     Frame {
         actor,
         kind,
@@ -104,17 +104,19 @@ fn statement(step: &Step) -> Option<Statement> {
     })
 }
 
-fn said(expected: &Expected) -> Option<Said> {
+fn outcome_text(expected: &Expected) -> Option<OutcomeText> {
     let (text, tone) = match expected {
         Expected::Any => return None,
-        Expected::Lost => ("lost".to_owned(), Tone::Refused),
+        Expected::Lost => ("lost".to_owned(), Tone::Failed),
         Expected::Waits(None) => ("waits".to_owned(), Tone::Waits),
-        Expected::Waits(Some(behind)) => (format!("waits for {}", behind.join(", ")), Tone::Waits),
+        Expected::Waits(Some(blockers)) => {
+            (format!("waits for {}", blockers.join(", ")), Tone::Waits)
+        }
         Expected::Pauses(_) => (expected.to_string(), Tone::Waits),
-        Expected::Text(text) if text.starts_with("error ") => (text.to_string(), Tone::Refused),
+        Expected::Text(text) if text.starts_with("error ") => (text.to_string(), Tone::Failed),
         Expected::Text(text) => (text.to_string(), Tone::Done),
     };
-    Some(Said { text, tone })
+    Some(OutcomeText { text, tone })
 }
 
 #[cfg(test)]
@@ -123,7 +125,7 @@ mod tests {
     use rowlock_scenarios::{Scenario, Source};
 
     use super::*;
-    use crate::timeline::Lanes;
+    use crate::timeline::Timeline;
 
     #[test]
     fn expected_outcomes_are_drawn_as_found_ones() {
@@ -146,7 +148,7 @@ sql = '''INSERT INTO job VALUES (1)'''
 "#;
         let scenario = Scenario::parse(Source::new("t.toml", text)).unwrap();
         let frames = frames(&scenario.cases[0].pinned[0]);
-        let drawn = format!("lanes:\n{}", Lanes::new(&frames, 90).render());
+        let drawn = format!("lanes:\n{}", Timeline::new(&frames, 90).render());
         expect![[r#"
             lanes:
                   A                                          B

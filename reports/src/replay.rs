@@ -9,14 +9,14 @@ use serde::Serialize;
 
 use crate::frame::Frame;
 use crate::json::{self, CaseKeys, SCHEMA};
-use crate::layout::{counted, filler};
+use crate::layout::{padding, pluralize};
 use crate::style::paint;
-use crate::terminal::{Case, Columns, Manner};
-use crate::timeline::Lanes;
+use crate::terminal::{Case, Columns, RenderOptions};
+use crate::timeline::Timeline;
 
 /// A schedule that was run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replayed {
+pub struct ReplayReport {
     /// The case that the schedule belongs to.
     pub case: Case,
     /// The name of the pinned schedule, or `schedule`.
@@ -42,7 +42,7 @@ pub enum Summary {
 
 impl Summary {
     /// The word that reports use.
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Summary::Confirmed => "confirmed",
             Summary::Refuted => "refuted",
@@ -52,7 +52,7 @@ impl Summary {
     }
 }
 
-impl Replayed {
+impl ReplayReport {
     /// The step at which the run left the schedule.
     fn diverged(&self) -> Option<(usize, &Step)> {
         match self.replay.conclusion {
@@ -88,43 +88,49 @@ impl Replayed {
     fn difference(&self) -> Option<(&str, &str)> {
         if let Some((_, step)) = self.diverged() {
             return match &step.verdict {
-                StepVerdict::Differs { expected, got }
-                | StepVerdict::OtherBranch { expected, got } => Some((expected, got)),
+                StepVerdict::Differs {
+                    expected,
+                    actual: got,
+                }
+                | StepVerdict::OtherBranch {
+                    expected,
+                    actual: got,
+                } => Some((expected, got)),
                 StepVerdict::Same => None,
             };
         }
-        let query = self.replay.finals.iter().find(|query| !query.same)?;
-        Some((&query.expected, &query.got))
+        let query = self.replay.finals.iter().find(|query| !query.matches)?;
+        Some((&query.expected, &query.actual))
     }
 }
 
 /// One line: what was run, where, and what it comes to.
-pub fn line(replayed: &Replayed, columns: Columns, manner: &Manner) -> String {
-    let summary = replayed.summary();
-    let palette = &manner.palette;
+pub fn line(report: &ReplayReport, columns: Columns, options: &RenderOptions) -> String {
+    let summary = report.summary();
+    let palette = &options.palette;
     let (word, style) = match summary {
         Summary::Confirmed => ("ok", palette.good),
         Summary::OtherBranch => ("open", palette.warn),
         Summary::Refuted | Summary::Differs => ("FAILED", palette.bad),
     };
-    let name = replayed.case.name();
-    let target = replayed.case.target();
+    let name = report.case.name();
+    let target = report.case.target();
     let mut line = format!(
         "{}{}  {name}{}  {target}{}  {}: {}",
         paint(style, word),
-        filler(word, 6),
-        filler(&name, columns.name),
-        filler(&target, columns.target),
-        replayed.schedule,
-        summary.word(),
+        padding(word, 6),
+        padding(&name, columns.name),
+        padding(&target, columns.target),
+        report.schedule,
+        summary.name(),
     );
-    if let Some((at, _)) = replayed.diverged() {
+    if let Some((at, _)) = report.diverged() {
         line.push_str(&format!(" at step {}", at + 1));
     }
-    let steps = counted(replayed.replay.steps.len() as u64, "step");
-    let mut cost = format!("{}, {steps}", replayed.replay.server);
-    if replayed.tries > 1 {
-        cost.push_str(&format!(", {} tries", replayed.tries));
+    let steps = pluralize(report.replay.steps.len() as u64, "step");
+    let mut cost = format!("{}, {steps}", report.replay.server);
+    if report.tries > 1 {
+        cost.push_str(&format!(", {} tries", report.tries));
     }
     line.push_str(&format!("  {}", paint(palette.dim, &cost)));
     line
@@ -132,27 +138,27 @@ pub fn line(replayed: &Replayed, columns: Columns, manner: &Manner) -> String {
 
 /// The last line: how many schedules there were, and how many of them are as they should be.
 pub fn summary(all: u64, good: u64, word: &str) -> String {
-    format!("\n{}, {good} {word}", counted(all, "schedule"))
+    format!("\n{}, {good} {word}", pluralize(all, "schedule"))
 }
 
 /// The run as lanes, with what was expected where something else came.
-pub fn lanes(replayed: &Replayed, manner: &Manner) -> String {
-    let events = events(&replayed.replay);
-    let frames = Frame::all(&events);
-    let mut lanes = Lanes::new(&frames, manner.width);
-    lanes.palette = manner.palette;
-    lanes.verbose = manner.verbose;
-    if let (Some(_), Some((expected, _))) = (replayed.diverged(), replayed.difference()) {
+pub fn timeline(report: &ReplayReport, options: &RenderOptions) -> String {
+    let events = events(&report.replay);
+    let frames = Frame::from_events(&events);
+    let mut timeline = Timeline::new(&frames, options.width);
+    timeline.palette = options.palette;
+    timeline.verbose = options.verbose;
+    if let (Some(_), Some((expected, _))) = (report.diverged(), report.difference()) {
         let last = frames.len().saturating_sub(1);
-        lanes.notes.insert(last, format!("expected: {expected}"));
+        timeline.notes.insert(last, format!("expected: {expected}"));
     }
-    let mut out = lanes.render();
-    for query in replayed.replay.finals.iter().filter(|query| !query.same) {
+    let mut out = timeline.render();
+    for query in report.replay.finals.iter().filter(|query| !query.matches) {
         out.push_str(&format!(
             "\nat the end: {}\n  expected: {}\n  got:      {}\n",
             crate::shorten::one_line(&query.sql),
             query.expected,
-            query.got
+            query.actual
         ));
     }
     out
@@ -183,31 +189,31 @@ struct ReplayObject<'a> {
 }
 
 /// The object of one replay (`"type": "replay"`).
-pub fn json(replayed: &Replayed) -> String {
-    let difference = replayed.difference();
+pub fn json(report: &ReplayReport) -> String {
+    let difference = report.difference();
     json::line(&ReplayObject {
         schema: SCHEMA,
         r#type: "replay",
-        case: CaseKeys::of(&replayed.case),
-        schedule: &replayed.schedule,
-        server: &replayed.replay.server,
-        verdict: replayed.summary().word(),
-        steps: replayed.replay.steps.len(),
-        diverged_at: replayed.diverged().map(|(at, _)| at),
+        case: CaseKeys::from_case(&report.case),
+        schedule: &report.schedule,
+        server: &report.replay.server,
+        verdict: report.summary().name(),
+        steps: report.replay.steps.len(),
+        diverged_at: report.diverged().map(|(at, _)| at),
         expected: difference.map(|(expected, _)| expected),
         got: difference.map(|(_, got)| got),
     })
 }
 
 /// The objects of its steps (`"type": "step"`), each line with its newline.
-pub fn json_steps(replayed: &Replayed) -> String {
-    let events = events(&replayed.replay);
-    json::steps(Some(&replayed.case), &replayed.schedule, &events, &[])
+pub fn json_steps(report: &ReplayReport) -> String {
+    let events = events(&report.replay);
+    json::steps(Some(&report.case), &report.schedule, &events, &[])
 }
 
 /// A schedule on the simulator and on a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mirrored {
+pub struct MirrorReport {
     /// The case that the schedule belongs to.
     pub case: Case,
     /// The name of the pinned schedule, or `schedule`.
@@ -217,45 +223,45 @@ pub struct Mirrored {
 }
 
 /// One line: what was run, and whether both agree.
-pub fn mirror_line(mirrored: &Mirrored, columns: Columns, manner: &Manner) -> String {
-    let palette = &manner.palette;
-    let (word, style, what) = match &mirrored.mirror.difference {
-        None if mirrored.mirror.agreement == Agreement::OtherBranch => {
+pub fn mirror_line(report: &MirrorReport, columns: Columns, options: &RenderOptions) -> String {
+    let palette = &options.palette;
+    let (word, style, what) = match &report.mirror.difference {
+        None if report.mirror.agreement == Agreement::OtherBranch => {
             ("ok", palette.good, "other branch".to_owned())
         }
         None => ("ok", palette.good, "same".to_owned()),
         Some(Difference { step, .. }) => {
-            let place = match step {
+            let location = match step {
                 Some(at) => format!("at step {}", at + 1),
                 None => "at the end".to_owned(),
             };
-            ("FAILED", palette.bad, format!("differs {place}"))
+            ("FAILED", palette.bad, format!("differs {location}"))
         }
     };
-    let name = mirrored.case.name();
-    let target = mirrored.case.target();
-    let steps = counted(mirrored.mirror.right.steps.len() as u64, "step");
-    let mut cost = format!("{}, {steps}", mirrored.mirror.right.server);
-    if mirrored.mirror.branches > 1 {
-        cost.push_str(&format!(", {} branches", mirrored.mirror.branches));
+    let name = report.case.name();
+    let target = report.case.target();
+    let steps = pluralize(report.mirror.right.steps.len() as u64, "step");
+    let mut cost = format!("{}, {steps}", report.mirror.right.server);
+    if report.mirror.branches > 1 {
+        cost.push_str(&format!(", {} branches", report.mirror.branches));
     }
     format!(
         "{}{}  {name}{}  {target}{}  {}: {what}  {}",
         paint(style, word),
-        filler(word, 6),
-        filler(&name, columns.name),
-        filler(&target, columns.target),
-        mirrored.schedule,
+        padding(word, 6),
+        padding(&name, columns.name),
+        padding(&target, columns.target),
+        report.schedule,
         paint(palette.dim, &cost),
     )
 }
 
 /// Both runs up to the first difference, which is shown below the lanes of the server.
-pub fn mirror_lanes(mirrored: &Mirrored, manner: &Manner) -> String {
-    let Some(difference) = &mirrored.mirror.difference else {
+pub fn mirror_timeline(report: &MirrorReport, options: &RenderOptions) -> String {
+    let Some(difference) = &report.mirror.difference else {
         return String::new();
     };
-    let steps = &mirrored.mirror.right.steps;
+    let steps = &report.mirror.right.steps;
     let shown = difference
         .step
         .map_or(steps.len(), |at| (at + 1).min(steps.len()));
@@ -263,16 +269,16 @@ pub fn mirror_lanes(mirrored: &Mirrored, manner: &Manner) -> String {
         .iter()
         .flat_map(|s| s.events.iter().cloned())
         .collect();
-    let frames = Frame::all(&events);
-    let mut lanes = Lanes::new(&frames, manner.width);
-    lanes.palette = manner.palette;
-    lanes.verbose = manner.verbose;
+    let frames = Frame::from_events(&events);
+    let mut timeline = Timeline::new(&frames, options.width);
+    timeline.palette = options.palette;
+    timeline.verbose = options.verbose;
     format!(
         "{}\n{}: {}\n{}: {}\n",
-        lanes.render(),
-        mirrored.mirror.left.server,
+        timeline.render(),
+        report.mirror.left.server,
         difference.left,
-        mirrored.mirror.right.server,
+        report.mirror.right.server,
         difference.right,
     )
 }
@@ -296,14 +302,14 @@ struct MirrorObject<'a> {
 }
 
 /// The object of one mirrored schedule (`"type": "mirror"`).
-pub fn mirror_json(mirrored: &Mirrored) -> String {
-    let mirror = &mirrored.mirror;
+pub fn mirror_json(report: &MirrorReport) -> String {
+    let mirror = &report.mirror;
     let difference = mirror.difference.as_ref();
     json::line(&MirrorObject {
         schema: SCHEMA,
         r#type: "mirror",
-        case: CaseKeys::of(&mirrored.case),
-        schedule: &mirrored.schedule,
+        case: CaseKeys::from_case(&report.case),
+        schedule: &report.schedule,
         servers: [&mirror.left.server, &mirror.right.server],
         same: difference.is_none(),
         agreement: match mirror.agreement {
@@ -322,14 +328,14 @@ pub fn mirror_json(mirrored: &Mirrored) -> String {
 mod tests {
     use expect_test::expect;
     use rowlock_model::schedule::{Choice, ProcessId, RequestId, Statement};
-    use rowlock_model::{Dialect, Isolation, Reply};
+    use rowlock_model::{Dialect, Isolation, QueryResult};
     use rowlock_scenarios::replay::FinalQuery;
 
     use super::*;
     use crate::style::Palette;
 
-    fn manner() -> Manner {
-        Manner {
+    fn render_options() -> RenderOptions {
+        RenderOptions {
             width: 80,
             palette: Palette::plain(),
             verbose: false,
@@ -348,9 +354,9 @@ mod tests {
                     args: vec![],
                     batch: false,
                 }),
-                outcome: Some(Outcome::Done(Reply {
+                outcome: Some(Outcome::Done(QueryResult {
                     affected: 1,
-                    ..Reply::tag("UPDATE")
+                    ..QueryResult::tag("UPDATE")
                 })),
             }],
             waiting: vec![],
@@ -358,8 +364,8 @@ mod tests {
         }
     }
 
-    fn replayed(conclusion: Conclusion, verdict: StepVerdict) -> Replayed {
-        Replayed {
+    fn replayed(conclusion: Conclusion, verdict: StepVerdict) -> ReplayReport {
+        ReplayReport {
             case: Case {
                 file: "a.toml".into(),
                 title: "t".into(),
@@ -375,13 +381,13 @@ mod tests {
                 finals: vec![FinalQuery {
                     sql: "SELECT count(*) FROM job".into(),
                     expected: "1 row (2)".into(),
-                    got: "1 row (1)".into(),
+                    actual: "1 row (1)".into(),
                     outcome: Outcome::Waits(Vec::new()),
-                    same: conclusion != Conclusion::Refuted,
+                    matches: conclusion != Conclusion::Refuted,
                 }],
                 conclusion,
-                numbers: Vec::new(),
-                ended: None,
+                server_ids: Vec::new(),
+                ended_early: None,
             },
             tries: 1,
         }
@@ -391,11 +397,11 @@ mod tests {
     fn every_conclusion_has_its_line_and_its_reason() {
         let differs = || StepVerdict::Differs {
             expected: "waits (b)".into(),
-            got: "1 affected".into(),
+            actual: "1 affected".into(),
         };
         let other = || StepVerdict::OtherBranch {
             expected: "1 affected".into(),
-            got: "waits".into(),
+            actual: "waits".into(),
         };
         let runs = [
             replayed(Conclusion::Confirmed, StepVerdict::Same),
@@ -405,15 +411,15 @@ mod tests {
         ];
         let mut text = String::new();
         for run in &runs {
-            let columns = Columns::of([&run.case]);
+            let columns = Columns::fitting([&run.case]);
             text.push_str(&format!(
                 "{}\n{}\n",
-                line(run, columns, &manner()),
+                line(run, columns, &render_options()),
                 json(run)
             ));
         }
-        text.push_str(&lanes(&runs[1], &manner()));
-        text.push_str(&lanes(&runs[2], &manner()));
+        text.push_str(&timeline(&runs[1], &render_options()));
+        text.push_str(&timeline(&runs[2], &render_options()));
         expect![[r#"
             ok      a.toml  postgres/read committed  as reported: confirmed  PostgreSQL 15.18, 2 steps
             {"schema":1,"type":"replay","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","schedule":"as reported","server":"PostgreSQL 15.18","verdict":"confirmed","steps":2}

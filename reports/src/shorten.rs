@@ -1,7 +1,7 @@
 //! Shortens a statement to a given width, keeping what tells statements apart: the verb, the table
 //! and the condition. For people only; the statement itself is shown in full elsewhere.
 
-use crate::layout::{cut, width};
+use crate::layout::{truncate, width};
 
 /// `sql` on one line, at most `limit` columns wide.
 ///
@@ -21,7 +21,7 @@ pub fn shorten(sql: &str, limit: usize) -> String {
         }
         text = step(&text);
     }
-    cut(&text, limit)
+    truncate(&text, limit)
 }
 
 /// `sql` with every run of blanks (outside of quotes) as one space, without comments at line ends
@@ -224,7 +224,7 @@ mod tests {
                          WHERE state = 'ready' ORDER BY id FOR UPDATE SKIP LOCKED LIMIT 1)\n  RETURNING id, payload;";
 
     #[test]
-    fn leaves_out_what_is_missed_least() {
+    fn elides_least_informative_parts_first() {
         assert_eq!(
             shorten(CLAIM, 200),
             "UPDATE job SET state = 'running', owner = $1 WHERE id = (SELECT id FROM job WHERE \
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_in_quotes_and_settings_stay() {
+    fn quoted_whitespace_and_set_statements_are_kept() {
         assert_eq!(
             one_line("SELECT  'a  -- b' -- gone\n  , 1 ;"),
             "SELECT 'a  -- b' , 1"

@@ -24,12 +24,12 @@ impl Palette {
     }
 
     /// The terminal's own sixteen colours, so that light and dark themes both work.
-    pub fn coloured() -> Palette {
-        let colour = |c: AnsiColor| Style::new().fg_color(Some(Color::Ansi(c)));
+    pub fn colored() -> Palette {
+        let color = |c: AnsiColor| Style::new().fg_color(Some(Color::Ansi(c)));
         Palette {
-            good: colour(AnsiColor::Green),
-            bad: colour(AnsiColor::Red).bold(),
-            warn: colour(AnsiColor::Yellow),
+            good: color(AnsiColor::Green),
+            bad: color(AnsiColor::Red).bold(),
+            warn: color(AnsiColor::Yellow),
             dim: Style::new().dimmed(),
             strong: Style::new().bold(),
         }

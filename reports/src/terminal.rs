@@ -8,9 +8,9 @@ use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
 use rowlock_model::{Dialect, Isolation, Outcome};
 
 use crate::frame::Frame;
-use crate::layout::{counted, filler, width};
+use crate::layout::{padding, pluralize, width};
 use crate::style::{Palette, paint};
-use crate::timeline::Lanes;
+use crate::timeline::Timeline;
 
 /// What was examined: one variant of a scenario on one database at one level.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub struct CaseResult {
     /// What was found, in the same words.
     pub found: String,
     /// Whether `found` is what was expected.
-    pub met: bool,
+    pub as_expected: bool,
     /// The exploration; `None` if the simulator does not model what the case uses.
     pub exploration: Option<Exploration>,
     /// Why there is no exploration, in one line.
@@ -82,7 +82,7 @@ pub struct Columns {
 
 impl Columns {
     /// Wide enough for all of `cases`.
-    pub fn of<'a>(cases: impl IntoIterator<Item = &'a Case>) -> Columns {
+    pub fn fitting<'a>(cases: impl IntoIterator<Item = &'a Case>) -> Columns {
         cases
             .into_iter()
             .fold(Columns::default(), |widest, case| Columns {
@@ -94,7 +94,7 @@ impl Columns {
 
 /// How much to say, and how.
 #[derive(Clone, Copy, Debug)]
-pub struct Manner {
+pub struct RenderOptions {
     /// Columns of the terminal.
     pub width: usize,
     /// Colours.
@@ -105,25 +105,25 @@ pub struct Manner {
 
 /// One line: whether as expected, where, on what, what was found and what it took; and one more for each
 /// note.
-pub fn case_line(result: &CaseResult, columns: Columns, manner: &Manner) -> String {
-    let palette = &manner.palette;
-    let (word, style) = if result.met {
+pub fn case_line(result: &CaseResult, columns: Columns, options: &RenderOptions) -> String {
+    let palette = &options.palette;
+    let (word, style) = if result.as_expected {
         ("ok", palette.good)
     } else {
         ("FAILED", palette.bad)
     };
     let name = result.case.name();
     let target = result.case.target();
-    let mut line = format!("{}{}  ", paint(style, word), filler(word, 6));
-    line.push_str(&format!("{name}{}  ", filler(&name, columns.name)));
-    line.push_str(&format!("{target}{}  ", filler(&target, columns.target)));
+    let mut line = format!("{}{}  ", paint(style, word), padding(word, 6));
+    line.push_str(&format!("{name}{}  ", padding(&name, columns.name)));
+    line.push_str(&format!("{target}{}  ", padding(&target, columns.target)));
     line.push_str(&result.found);
-    if !result.met {
+    if !result.as_expected {
         let expected = format!(" (expected: {})", result.expected);
         line.push_str(&paint(palette.bad, &expected));
     }
     let cost = match &result.exploration {
-        Some(exploration) => cost(exploration, result.elapsed),
+        Some(exploration) => statistics(exploration, result.elapsed),
         None => result.reason.clone().unwrap_or_default(),
     };
     if !cost.is_empty() {
@@ -140,21 +140,21 @@ pub fn case_line(result: &CaseResult, columns: Columns, manner: &Manner) -> Stri
 }
 
 /// `412 states, 1,377 statements, 6 events, 0.04 s`.
-fn cost(exploration: &Exploration, elapsed: Duration) -> String {
+fn statistics(exploration: &Exploration, elapsed: Duration) -> String {
     let counts = &exploration.counts;
     let mut parts = Vec::new();
     if counts.executions > 0 {
-        parts.push(counted(counts.executions, "run"));
+        parts.push(pluralize(counts.executions, "run"));
     }
     match (counts.states, counts.interleavings) {
         (0, _) => {}
-        (states, None) => parts.push(counted(states, "state")),
-        (states, Some(paths)) => parts.push(format!("{} = {paths}", counted(states, "state"))),
+        (states, None) => parts.push(pluralize(states, "state")),
+        (states, Some(paths)) => parts.push(format!("{} = {paths}", pluralize(states, "state"))),
     }
-    parts.push(counted(counts.statements, "statement"));
+    parts.push(pluralize(counts.statements, "statement"));
     if let Verdict::Violated(violation) = &exploration.verdict {
         let n = violation.schedule.events.len() as u64;
-        parts.push(format!("schedule of {}", counted(n, "event")));
+        parts.push(format!("schedule of {}", pluralize(n, "event")));
     }
     parts.push(format!("{:.2} s", elapsed.as_secs_f64()));
     parts.join(", ")
@@ -192,9 +192,9 @@ pub fn violation(
     target: &str,
     violation: &Violation,
     replay: &str,
-    manner: &Manner,
+    options: &RenderOptions,
 ) -> String {
-    let palette = &manner.palette;
+    let palette = &options.palette;
     let mut out = format!(
         "{} {}  {}\n{}  {}\n",
         paint(palette.bad, "violated:"),
@@ -207,8 +207,8 @@ pub fn violation(
         out.push_str(&format!("{:9}{line}\n", ""));
     }
     out.push('\n');
-    let (marked, legend) = marked(violation);
-    out.push_str(&lanes(&violation.schedule, &marked, manner));
+    let (marked, legend) = highlighted_events(violation);
+    out.push_str(&timeline(&violation.schedule, &marked, options));
     if !marked.is_empty() {
         out.push_str(&format!("\n{} {legend}\n", paint(palette.bad, "●")));
     }
@@ -220,7 +220,7 @@ pub fn violation(
 
 /// The events to mark, and what the mark says: those that make up the violation, or, where that is
 /// not known, those that changed rows.
-fn marked(violation: &Violation) -> (Vec<usize>, &'static str) {
+fn highlighted_events(violation: &Violation) -> (Vec<usize>, &'static str) {
     if !violation.matters.is_empty() {
         return (violation.matters.clone(), "makes up the violation");
     }
@@ -238,13 +238,13 @@ fn marked(violation: &Violation) -> (Vec<usize>, &'static str) {
 }
 
 /// The lanes of a schedule.
-pub fn lanes(schedule: &Schedule, matters: &[usize], manner: &Manner) -> String {
-    let frames = Frame::all(&schedule.events);
-    let mut lanes = Lanes::new(&frames, manner.width);
-    lanes.matters = matters;
-    lanes.palette = manner.palette;
-    lanes.verbose = manner.verbose;
-    lanes.render()
+pub fn timeline(schedule: &Schedule, highlighted: &[usize], options: &RenderOptions) -> String {
+    let frames = Frame::from_events(&schedule.events);
+    let mut timeline = Timeline::new(&frames, options.width);
+    timeline.highlighted = highlighted;
+    timeline.palette = options.palette;
+    timeline.verbose = options.verbose;
+    timeline.render()
 }
 
 /// How many cases there were, and how many of each kind.
@@ -253,13 +253,13 @@ pub struct Tally {
     /// Cases explored.
     pub cases: u64,
     /// Of these, as expected.
-    pub met: u64,
+    pub as_expected: u64,
     /// Violated, expected or not.
     pub violated: u64,
     /// Held within their bounds.
     pub holds: u64,
     /// Incomplete, vacuous or unsupported.
-    pub open: u64,
+    pub inconclusive: u64,
     /// Pinned schedules run.
     pub pinned: u64,
     /// Of these, with every outcome as pinned.
@@ -267,24 +267,24 @@ pub struct Tally {
 }
 
 /// The last line of a run.
-pub fn summary(tally: &Tally, elapsed: Duration, manner: &Manner) -> String {
-    let palette = &manner.palette;
-    let all_met = tally.cases == tally.met && tally.pinned == tally.pinned_same;
+pub fn summary(tally: &Tally, elapsed: Duration, options: &RenderOptions) -> String {
+    let palette = &options.palette;
+    let all_met = tally.cases == tally.as_expected && tally.pinned == tally.pinned_same;
     let style: Style = if all_met { palette.good } else { palette.bad };
     let head = format!(
         "{}, {} as expected",
-        counted(tally.cases, "case"),
-        tally.met
+        pluralize(tally.cases, "case"),
+        tally.as_expected
     );
     let mut line = paint(style, &head);
     line.push_str(&format!(
         " ({} hold, {} violated, {} open)",
-        tally.holds, tally.violated, tally.open
+        tally.holds, tally.violated, tally.inconclusive
     ));
     if tally.pinned > 0 {
         line.push_str(&format!(
             "; {}, {} as pinned",
-            counted(tally.pinned, "pinned schedule"),
+            pluralize(tally.pinned, "pinned schedule"),
             tally.pinned_same
         ));
     }
@@ -295,14 +295,14 @@ pub fn summary(tally: &Tally, elapsed: Duration, manner: &Manner) -> String {
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
-    use rowlock_model::Reply;
+    use rowlock_model::QueryResult;
     use rowlock_model::schedule::{Choice, ProcessId, RequestId, Statement};
     use rowlock_model::verdict::Counts;
 
     use super::*;
 
-    fn manner() -> Manner {
-        Manner {
+    fn render_options() -> RenderOptions {
+        RenderOptions {
             width: 80,
             palette: Palette::plain(),
             verbose: false,
@@ -319,9 +319,9 @@ mod tests {
                 args: vec![],
                 batch: false,
             }),
-            outcome: Some(Outcome::Done(Reply {
+            outcome: Some(Outcome::Done(QueryResult {
                 affected: 1,
-                ..Reply::tag("UPDATE")
+                ..QueryResult::tag("UPDATE")
             })),
         }
     }
@@ -338,7 +338,7 @@ mod tests {
             },
             expected: expected.into(),
             found: verdict.to_string(),
-            met,
+            as_expected: met,
             exploration: Some(Exploration {
                 verdict,
                 bounds: Bounds::default(),
@@ -367,14 +367,14 @@ mod tests {
     }
 
     #[test]
-    fn one_line_a_case() {
+    fn one_line_per_case() {
         let holds = result(Verdict::Holds, "holds", true);
         let violated = result(Verdict::Violated(Box::new(one_owner())), "holds", false);
-        let columns = Columns::of([&holds.case, &violated.case]);
+        let columns = Columns::fitting([&holds.case, &violated.case]);
         let lines = format!(
             "{}\n{}\n",
-            case_line(&holds, columns, &manner()),
-            case_line(&violated, columns, &manner())
+            case_line(&holds, columns, &render_options()),
+            case_line(&violated, columns, &render_options())
         );
         expect![[r#"
             ok      scenarios/bugs/one.toml (fixed)  postgres/read committed  holds  1,234 states, 5,678 statements, 1.23 s
@@ -389,7 +389,7 @@ mod tests {
             "postgres/read committed",
             &one_owner(),
             "rowlock replay one.schedule --on postgres",
-            &manner(),
+            &render_options(),
         );
         expect![[r#"
             violated: one owner  (postgres/read committed)
@@ -422,13 +422,13 @@ mod tests {
         assert_eq!(bounds(&some), "1 crash, 3 clock moves");
         let tally = Tally {
             cases: 3,
-            met: 2,
+            as_expected: 2,
             violated: 1,
             holds: 2,
-            open: 0,
+            inconclusive: 0,
             pinned: 1,
             pinned_same: 1,
         };
-        expect!["3 cases, 2 as expected (2 hold, 1 violated, 0 open); 1 pinned schedule, 1 as pinned; 2.0 s"].assert_eq(&summary(&tally, Duration::from_secs(2), &manner()));
+        expect!["3 cases, 2 as expected (2 hold, 1 violated, 0 open); 1 pinned schedule, 1 as pinned; 2.0 s"].assert_eq(&summary(&tally, Duration::from_secs(2), &render_options()));
     }
 }

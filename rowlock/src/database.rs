@@ -5,9 +5,9 @@ use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::pooler::Pooler;
 use rowlock_model::Dialect;
 #[cfg(feature = "mysql")]
-use rowlock_mysql::InnoDb;
+use rowlock_mysql::MySql;
 #[cfg(feature = "mysql")]
-use rowlock_mysql::flavor::Flavour;
+use rowlock_mysql::flavor::Flavor;
 #[cfg(feature = "postgres")]
 use rowlock_postgres::Postgres;
 #[cfg(feature = "sqlite")]
@@ -29,14 +29,14 @@ pub fn pooled_postgres(connections: u8) -> Pooler<Postgres> {
 /// An empty database on a simulated MySQL 9.7. [`InnoDb::with_found_rows`] makes its clients count matched
 /// rows, as those of many drivers do.
 #[cfg(feature = "mysql")]
-pub fn mysql() -> InnoDb {
-    InnoDb::new(Flavour::MYSQL)
+pub fn mysql() -> MySql {
+    MySql::new(Flavor::MYSQL)
 }
 
 /// An empty database on a simulated MariaDB 10.11.
 #[cfg(feature = "mysql")]
-pub fn mariadb() -> InnoDb {
-    InnoDb::new(Flavour::MARIADB_10_11)
+pub fn mariadb() -> MySql {
+    MySql::new(Flavor::MARIADB_10_11)
 }
 
 /// An empty file on simulated SQLite, with a rollback journal (`PRAGMA journal_mode = wal` in the

@@ -10,19 +10,19 @@ pub use database::sqlite;
 pub use database::{mariadb, mysql};
 #[cfg(feature = "postgres")]
 pub use database::{pooled_postgres, postgres};
-pub use rowlock_engine::database::{Answer, Engine};
+pub use rowlock_engine::database::{Engine, Response};
 pub use rowlock_explorer::runtime::{SimHost, SimSession};
 pub use rowlock_explorer::{
-    Control, ExploreError, Explorer, Failure, Inspect, Monitor, ProcessSpec, Progress, Random,
-    Reductions, Remark, Seen, Strategy, Watch, What, Worker,
+    CommittedState, Control, ExploreError, Explorer, Failure, FnMonitor, Monitor, MonitorResult,
+    Observation, ObservationKind, ProcessSpec, Progress, Random, Reductions, Strategy, Worker,
 };
 pub use rowlock_model::schedule::{Choice, Event, Granularity, ProcessId, Schedule, SessionId};
 pub use rowlock_model::verdict::{
     Bounds, Counts, Exploration, Limits, Unsupported, Verdict, Violation,
 };
 pub use rowlock_model::{
-    Batch, Column, DbError, Dialect, Elapsed, ErrorClass, Guarantee, Host, Isolation, Notice,
-    Outcome, Reply, Row, Session, Task, TransactionStatus, Value,
+    BatchResult, Column, DbError, Dialect, Elapsed, ErrorClass, Guarantee, Host, Isolation, Notice,
+    Outcome, QueryResult, Row, Session, Task, TransactionStatus, Value,
 };
 pub use verify::Verify;
 
@@ -31,11 +31,11 @@ pub use verify::Verify;
 /// A service that needs no model checker at run time can depend on `rowlock-claims` directly.
 pub mod claims {
     pub use rowlock_claims::claim::{
-        Advisory, AdvisoryDelivery, AdvisoryOptions, ClaimError, Clock, DeclarationError, Doing,
-        FifoGuard, Form, Handler, InstantType, Job, KeyHold, KeyTable, Lease, LeaseDelivery,
-        LeaseLength, LeaseOptions, Next, Pool, Pooled, Round, RowLock, RowLockBatch,
-        RowLockOptions, Settlement, Table, Token, TokenRule, Transaction, Version, advisory_round,
-        check_server, lease_round, row_lock_round,
+        Advisory, AdvisoryDelivery, AdvisoryOptions, ClaimError, ClaimIsolation, ClaimStrategy,
+        Clock, DeclarationError, FifoGuard, Handler, Job, KeyGuard, KeyTable, Lease, LeaseDelivery,
+        LeaseDuration, LeaseOptions, Phase, Pool, Pooled, Recovery, RoundStats, RowLock,
+        RowLockBatch, RowLockOptions, Settlement, Table, TimestampType, Token, TokenRule, Version,
+        advisory_round, check_server, lease_round, row_lock_round,
     };
     pub use rowlock_claims::{guard, retry};
 }
@@ -44,15 +44,16 @@ pub mod claims {
 #[cfg(feature = "live")]
 pub mod live {
     pub use rowlock_real::{
-        Connector, Journal, MySqlTarget, PostgresTarget, RealHost, RealSession, RealStage,
-        RealTask, SqliteTarget, Target, TargetError, UrlError,
+        Connector, Journal, LiveHarness, LiveHost, LiveSession, LiveTask, MySqlTarget,
+        PostgresTarget, SqliteTarget, Target, TargetError, UrlError,
     };
 }
 
 /// Renders results as terminal text or JSON lines.
 pub mod report {
     pub use rowlock_reports::{
-        Case, CaseResult, Columns, Diagnostic, Lanes, Manner, Palette, Tally, json, terminal,
+        Case, CaseResult, Columns, Diagnostic, Palette, RenderOptions, Tally, Timeline, json,
+        terminal,
     };
 }
 

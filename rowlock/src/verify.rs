@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use rowlock_engine::server_ids::numbers_of;
+use rowlock_engine::server_ids::server_ids_in;
 use rowlock_explorer::Explorer;
 use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
-use rowlock_reports::{Manner, Palette, terminal};
+use rowlock_reports::{Palette, RenderOptions, terminal};
 use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
 
@@ -44,7 +44,7 @@ pub trait Verify: Sized {
 impl Verify for Explorer {
     fn assert_holds(self) -> Exploration {
         let test = TestName::current();
-        let about = About::of(&self, &test);
+        let metadata = ScheduleMetadata::new(&self, &test);
         if let Some(file) = replay_file(&test) {
             return replay(self, &file);
         }
@@ -54,7 +54,9 @@ impl Verify for Explorer {
         };
         match &exploration.verdict {
             Verdict::Holds => exploration,
-            Verdict::Violated(violation) => panic!("{}", about.failure(violation, &test)),
+            Verdict::Violated(violation) => {
+                panic!("{}", metadata.failure_message(violation, &test))
+            }
             other => panic!("nothing is known: {other}"),
         }
     }
@@ -94,12 +96,12 @@ impl TestName {
 }
 
 /// What a schedule file needs beyond the schedule; taken before the exploration consumes it.
-struct About {
+struct ScheduleMetadata {
     file: ScheduleFile,
 }
 
-impl About {
-    fn of(explorer: &Explorer, test: &TestName) -> About {
+impl ScheduleMetadata {
+    fn new(explorer: &Explorer, test: &TestName) -> ScheduleMetadata {
         let processes = explorer.specs().iter().flat_map(|spec| {
             let label = |i: usize| match spec.count {
                 1 => spec.name.clone(),
@@ -115,7 +117,7 @@ impl About {
         });
         let setup = explorer.setup_scripts();
         let database = explorer.database().dialect();
-        About {
+        ScheduleMetadata {
             file: ScheduleFile {
                 title: test.0.as_str().into(),
                 variant: "".into(),
@@ -125,25 +127,25 @@ impl About {
                 database,
                 isolation: rowlock_scenarios::scenario::default_isolation(database),
                 bounds: explorer.fault_bounds().clone(),
-                granularity: explorer.present_granularity(),
+                granularity: explorer.current_granularity(),
                 pooler: explorer.database().pool_size(),
                 found_rows: explorer.database().counts_found_rows(),
                 processes: processes.collect(),
                 setup: (!setup.is_empty()).then(|| setup.join("\n").into()),
                 schedule: Schedule::default(),
                 matters: Vec::new(),
-                numbers: Vec::new(),
+                server_ids: Vec::new(),
             },
         }
     }
 
     /// The text of the failure. Writes the schedule file that it names.
-    fn failure(mut self, violation: &Violation, test: &TestName) -> String {
+    fn failure_message(mut self, violation: &Violation, test: &TestName) -> String {
         self.file.property = violation.property.as_str().into();
         self.file.detail = violation.detail.as_str().into();
         self.file.schedule = violation.schedule.clone();
         self.file.matters.clone_from(&violation.matters);
-        self.file.numbers = numbers_of(self.file.database, &self.file.schedule);
+        self.file.server_ids = server_ids_in(self.file.database, &self.file.schedule);
         let path = schedule_directory().join(test.file_name());
         let replay = match write(&path, &self.file.to_string()) {
             Ok(()) => format!(
@@ -155,13 +157,13 @@ impl About {
             Err(error) => format!("the schedule was not written: {}: {error}", path.display()),
         };
         let target = self.file.database.to_string();
-        let text = terminal::violation(&test.0, &target, violation, &replay, &manner());
+        let text = terminal::violation(&test.0, &target, violation, &replay, &render_options());
         format!("\n{text}")
     }
 }
 
-fn manner() -> Manner {
-    Manner {
+fn render_options() -> RenderOptions {
+    RenderOptions {
         width: WIDTH,
         palette: Palette::plain(),
         verbose: false,
@@ -210,7 +212,7 @@ fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
         Err(error) => panic!("the code takes another way than the schedule: {error}"),
     };
     let Some((property, detail)) = replayed.violation else {
-        let lanes = terminal::lanes(&replayed.schedule, &[], &manner());
+        let lanes = terminal::timeline(&replayed.schedule, &[], &render_options());
         println!("{lanes}\nthe schedule violates no property any more");
         return Exploration {
             verdict: Verdict::Incomplete("only one schedule was run".to_owned()),
@@ -222,14 +224,14 @@ fn replay(explorer: Explorer, file: &ScheduleFile) -> Exploration {
         property,
         detail,
         schedule: replayed.schedule,
-        matters: replayed.matters,
+        matters: replayed.relevant_events,
     };
     let text = terminal::violation(
         &file.title,
         &file.database.to_string(),
         &violation,
         "",
-        &manner(),
+        &render_options(),
     );
     panic!("\n{text}");
 }

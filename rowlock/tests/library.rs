@@ -11,13 +11,13 @@ const README: &str = include_str!("../../README.md");
 /// The example of the README.
 async fn claim(session: &mut impl Session) -> Result<(), DbError> {
     let found = session
-        .exec("SELECT id FROM job WHERE state = 'ready' LIMIT 1", &[])
+        .execute("SELECT id FROM job WHERE state = 'ready' LIMIT 1", &[])
         .await?;
     let Some(id) = found.first("id").cloned() else {
         return Ok(());
     };
     session
-        .exec(
+        .execute(
             "UPDATE job SET state = 'running', runs = runs + 1 WHERE id = $1",
             &[id],
         )
@@ -27,14 +27,14 @@ async fn claim(session: &mut impl Session) -> Result<(), DbError> {
 
 /// The repair: look and lock at once, inside of one transaction.
 async fn claim_locked(session: &mut impl Session) -> Result<(), DbError> {
-    session.exec("BEGIN", &[]).await?;
+    session.execute("BEGIN", &[]).await?;
     let look = "SELECT id FROM job WHERE state = 'ready' LIMIT 1 FOR UPDATE SKIP LOCKED";
-    let found = session.exec(look, &[]).await?;
+    let found = session.execute(look, &[]).await?;
     if let Some(id) = found.first("id").cloned() {
         let take = "UPDATE job SET state = 'running', runs = runs + 1 WHERE id = $1";
-        session.exec(take, &[id]).await?;
+        session.execute(take, &[id]).await?;
     }
-    session.exec("COMMIT", &[]).await?;
+    session.execute("COMMIT", &[]).await?;
     Ok(())
 }
 
@@ -44,7 +44,7 @@ fn queue() -> Explorer {
             "CREATE TABLE job (id int PRIMARY KEY, state text, runs int);
              INSERT INTO job VALUES (1, 'ready', 0)",
         )
-        .always("a job runs once", "SELECT id FROM job WHERE runs > 1")
+        .never("a job runs once", "SELECT id FROM job WHERE runs > 1")
 }
 
 fn broken() -> Explorer {
@@ -74,9 +74,9 @@ fn no_job_runs_twice() {
         .and_then(|rest| rest.split("```").next())
         .expect("the README shows a failure");
     // Where the schedule is written depends on the machine.
-    let lanes = text.split("replay it:").next().unwrap_or_default().trim();
-    let lanes_shown = shown.split("replay it:").next().unwrap_or_default().trim();
-    assert_eq!(lanes, lanes_shown, "the failure is:\n{text}");
+    let timeline = text.split("replay it:").next().unwrap_or_default().trim();
+    let readme_timeline = shown.split("replay it:").next().unwrap_or_default().trim();
+    assert_eq!(timeline, readme_timeline, "the failure is:\n{text}");
     let file = text
         .split("ROWLOCK_REPLAY=")
         .nth(1)
@@ -87,7 +87,7 @@ fn no_job_runs_twice() {
 }
 
 #[test]
-fn the_repair_holds() {
+fn fixed_version_holds() {
     let repaired = queue().process("worker", |mut worker| async move {
         claim_locked(&mut worker.session()).await
     });
@@ -96,7 +96,7 @@ fn the_repair_holds() {
 }
 
 #[test]
-fn what_is_known_to_be_wrong_can_be_said_to_be() {
+fn assert_violated_checks_the_invariant_name() {
     let violation = broken().assert_violated("a job runs once");
     assert_eq!(violation.schedule.events.len(), 4);
     let text = panic_text(|| {
@@ -110,7 +110,7 @@ fn what_is_known_to_be_wrong_can_be_said_to_be() {
 
 /// The test `follows` is run again by itself, once along the schedule that it wrote.
 #[test]
-fn a_written_schedule_is_followed() {
+fn written_schedule_is_replayed() {
     const NAME: &str = "only_when_called";
     let run = |replay: Option<&Path>| {
         let program = std::env::current_exe().expect("this test has a path");
@@ -123,15 +123,15 @@ fn a_written_schedule_is_followed() {
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         (output.status.success(), text)
     };
-    let (good, text) = run(None);
-    assert!(!good, "{text}");
+    let (passed, text) = run(None);
+    assert!(!passed, "{text}");
     let file = text
         .split("ROWLOCK_REPLAY=")
         .nth(1)
         .and_then(|rest| rest.split_whitespace().next())
         .expect("the failure names the schedule");
-    let (good, text) = run(Some(Path::new(file)));
-    assert!(!good, "{text}");
+    let (passed, text) = run(Some(Path::new(file)));
+    assert!(!passed, "{text}");
     assert!(text.contains("violated: a job runs once"), "{text}");
     assert!(
         !text.contains("ROWLOCK_REPLAY="),
@@ -155,14 +155,14 @@ fn flag(db: impl rowlock::Engine) -> Explorer {
         .process("worker", |mut worker| async move {
             let mut session = worker.session();
             let take = "UPDATE guard SET taken = 1 WHERE id = 1";
-            if session.exec(take, &[]).await?.affected == 1 {
+            if session.execute(take, &[]).await?.affected == 1 {
                 let work = "UPDATE guard SET holders = holders + 1 WHERE id = 1";
-                session.exec(work, &[]).await?;
+                session.execute(work, &[]).await?;
             }
             Ok::<(), DbError>(())
         })
         .count(2)
-        .always("one holder", "SELECT id FROM guard WHERE holders > 1")
+        .never("one holder", "SELECT id FROM guard WHERE holders > 1")
 }
 
 #[test]

@@ -7,7 +7,7 @@ use rowlock_model::schedule::Statement;
 use rowlock_model::{Host, Session, Value};
 
 use crate::expr::EvalError;
-use crate::script::{Act, Answer, Script, ScriptState, Told};
+use crate::script::{Action, ActionResult, PropertyEvent, Script, ScriptState};
 
 /// The name of the [`Host::note`] that tells a property of an event: its values are those of
 /// [`Told::values`].
@@ -41,45 +41,45 @@ pub async fn step<H: Host>(
     let now = || host.now_micros();
     let next = script.next(state, &now)?;
     let session = &mut sessions[usize::from(next.session)];
-    if !matches!(next.act, Act::End | Act::Stop) {
+    if !matches!(next.action, Action::End | Action::Stop) {
         host.name_step(&next.step);
     }
-    let answer = match next.act {
-        Act::End => return Ok(Progress::Ended),
-        Act::Stop => {
+    let result = match next.action {
+        Action::End => return Ok(Progress::Ended),
+        Action::Stop => {
             for session in sessions {
                 close(session).await;
             }
             return Ok(Progress::Stopped);
         }
-        Act::Connect => {
+        Action::Connect => {
             close(session).await;
             connect(host, session).await
         }
-        Act::Send(_) if session.is_none() => connect(host, session).await,
-        Act::Send(statement) if next.cancel => {
+        Action::Send(_) if session.is_none() => connect(host, session).await,
+        Action::Send(statement) if next.cancel => {
             // A timeout that may fire at any time: when, is a choice of the explorer. The statement
             // goes on in the server, and the session is usable once it is answered there.
             let sent = send(session, &statement);
-            let answer = host.timeout(Duration::ZERO, sent).await;
-            answer.unwrap_or(Answer::Cancelled)
+            let result = host.timeout(Duration::ZERO, sent).await;
+            result.unwrap_or(ActionResult::Cancelled)
         }
-        Act::Send(statement) => send(session, &statement).await,
-        Act::Sleep(duration) => {
+        Action::Send(statement) => send(session, &statement).await,
+        Action::Sleep(duration) => {
             host.sleep(duration).await;
-            Answer::Done
+            ActionResult::Done
         }
-        Act::App(_) => {
+        Action::App(_) => {
             host.sleep(Duration::ZERO).await;
-            Answer::Done
+            ActionResult::Done
         }
-        Act::Close => {
+        Action::Close => {
             close(session).await;
-            Answer::Done
+            ActionResult::Done
         }
     };
-    for told in script.done(state, &answer, &now)? {
-        host.note(EVENT_NOTE, &told.values());
+    for event in script.complete(state, &result, &now)? {
+        host.emit(EVENT_NOTE, &event.values());
     }
     Ok(Progress::Again)
 }
@@ -102,20 +102,20 @@ pub async fn run<H: Host>(
     }
 }
 
-async fn send<S: Session>(session: &mut Option<S>, statement: &Statement) -> Answer {
+async fn send<S: Session>(session: &mut Option<S>, statement: &Statement) -> ActionResult {
     let Some(session) = session else {
         unreachable!("a session is opened before it is used");
     };
     if statement.batch {
-        Answer::Batch(session.batch(&statement.sql).await)
+        ActionResult::Batch(session.batch_execute(&statement.sql).await)
     } else {
-        Answer::Exec(session.exec(&statement.sql, &statement.args).await)
+        ActionResult::Exec(session.execute(&statement.sql, &statement.args).await)
     }
 }
 
-async fn connect<H: Host>(host: &H, session: &mut Option<H::Session>) -> Answer {
+async fn connect<H: Host>(host: &H, session: &mut Option<H::Session>) -> ActionResult {
     let connected = host.connect().await;
-    Answer::Connected(connected.map(|opened| *session = Some(opened)))
+    ActionResult::Connected(connected.map(|opened| *session = Some(opened)))
 }
 
 /// Closes a session if there is one. That it was gone already is no news.
@@ -125,7 +125,7 @@ async fn close<S: Session>(session: &mut Option<S>) {
     }
 }
 
-impl Told {
+impl PropertyEvent {
     /// As values for [`Host::note`]: the property's index, whether it ends something, whether it has
     /// a value that it is counted for, that value, and the arguments of the query.
     pub fn values(&self) -> Vec<Value> {
@@ -140,7 +140,7 @@ impl Told {
     }
 
     /// The inverse of [`values`](Self::values); `None` if they are not such values.
-    pub fn from_values(values: &[Value]) -> Option<Told> {
+    pub fn from_values(values: &[Value]) -> Option<PropertyEvent> {
         let [
             Value::Int(property),
             Value::Bool(ends),
@@ -151,7 +151,7 @@ impl Told {
         else {
             return None;
         };
-        Some(Told {
+        Some(PropertyEvent {
             property: usize::try_from(*property).ok()?,
             ends: *ends,
             per: has_per.then(|| per.clone()),

@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::{DbError, Isolation, Reply};
+use rowlock_model::{DbError, Isolation, QueryResult};
 use serde::Deserialize;
 
-use crate::harness::{Answer, Completion, Stage, StageError};
+use crate::harness::{Completion, Harness, HarnessError, StatementResult};
 
 /// A script with what tells the anomaly from its absence.
 #[derive(Clone, Debug, Deserialize)]
@@ -32,7 +32,7 @@ pub struct Anomaly {
 
 /// Under which conditions a script is run.
 #[derive(Clone, Debug, Default)]
-pub struct Level {
+pub struct SessionSettings {
     /// The isolation level of the sessions; `None` for the server's default.
     pub isolation: Option<Isolation>,
     /// Run in each session at its begin.
@@ -77,26 +77,26 @@ pub fn parse(text: &str) -> Result<Vec<Anomaly>, String> {
 }
 
 /// What came of a line.
-type Line = Option<Result<Reply, DbError>>;
+type LineResult = Option<Result<QueryResult, DbError>>;
 
-struct Actor {
+struct SessionState {
     name: String,
     id: SessionId,
     /// Lines to be sent.
     queue: VecDeque<usize>,
     /// The line on its way, and since when.
-    busy: Option<(usize, Instant)>,
+    in_flight: Option<(usize, Instant)>,
     /// A line that SQLite's busy handler gave up on.
-    again: Option<usize>,
+    retry: Option<usize>,
     failed: bool,
 }
 
-struct Run<'a> {
-    stage: &'a mut dyn Stage,
-    level: &'a Level,
+struct Runner<'a> {
+    harness: &'a mut dyn Harness,
+    level: &'a SessionSettings,
     lines: Vec<(usize, String)>,
-    actors: Vec<Actor>,
-    results: Vec<Line>,
+    actors: Vec<SessionState>,
+    results: Vec<LineResult>,
     /// The lines that waited.
     waited: Vec<bool>,
     blocked: Vec<String>,
@@ -108,15 +108,15 @@ struct Run<'a> {
 /// # Errors
 /// The stage failed.
 pub fn run(
-    stage: &mut dyn Stage,
+    harness: &mut dyn Harness,
     anomaly: &Anomaly,
-    level: &Level,
-) -> Result<Observed, StageError> {
-    stage.reset(std::slice::from_ref(&anomaly.setup))?;
+    level: &SessionSettings,
+) -> Result<Observed, HarnessError> {
+    harness.reset(std::slice::from_ref(&anomaly.setup))?;
     let mut names: Vec<&str> = Vec::new();
     let mut lines = Vec::new();
     for line in anomaly.script.lines() {
-        let (name, sql) = line.split_once(": ").ok_or_else(|| StageError {
+        let (name, sql) = line.split_once(": ").ok_or_else(|| HarnessError {
             message: format!("{}: `{line}` names no session", anomaly.name),
         })?;
         let actor = names.iter().position(|n| *n == name).unwrap_or_else(|| {
@@ -127,17 +127,17 @@ pub fn run(
     }
     let mut actors = Vec::new();
     for name in &names {
-        actors.push(Actor {
+        actors.push(SessionState {
             name: (*name).to_owned(),
-            id: stage.connect(name, level.isolation)?,
+            id: harness.connect(name, level.isolation)?,
             queue: VecDeque::new(),
-            busy: None,
-            again: None,
+            in_flight: None,
+            retry: None,
             failed: false,
         });
     }
-    let mut run = Run {
-        stage,
+    let mut run = Runner {
+        harness,
         level,
         results: vec![None; lines.len()],
         waited: vec![false; lines.len()],
@@ -150,12 +150,12 @@ pub fn run(
     for number in 0..run.lines.len() {
         let actor = run.lines[number].0;
         run.actors[actor].queue.push_back(number);
-        run.go_on()?;
+        run.advance()?;
     }
     run.observed(anomaly)
 }
 
-impl Level {
+impl SessionSettings {
     /// A line of a script as it is sent under these conditions.
     pub fn adapt(&self, sql: &str) -> String {
         match sql {
@@ -166,14 +166,14 @@ impl Level {
     }
 }
 
-impl Run<'_> {
-    fn prepare(&mut self) -> Result<(), StageError> {
+impl Runner<'_> {
+    fn prepare(&mut self) -> Result<(), HarnessError> {
         let Some(script) = &self.level.connect else {
             return Ok(());
         };
         for actor in 0..self.actors.len() {
-            let answer = self.at_once(actor, script)?;
-            answer.map_err(|error| StageError {
+            let result = self.execute_now(actor, script)?;
+            result.map_err(|error| HarnessError {
                 message: format!("{script}: {error}"),
             })?;
         }
@@ -181,32 +181,38 @@ impl Run<'_> {
     }
 
     /// A statement that waits for nobody.
-    fn at_once(&mut self, actor: usize, sql: &str) -> Result<Result<Reply, DbError>, StageError> {
+    fn execute_now(
+        &mut self,
+        actor: usize,
+        sql: &str,
+    ) -> Result<Result<QueryResult, DbError>, HarnessError> {
         let id = self.actors[actor].id;
-        self.stage.send(id, &statement(sql))?;
-        let completions = self.stage.settle(None)?;
+        self.harness.send(id, &statement(sql))?;
+        let completions = self.harness.settle(None)?;
         let mut own = None;
         for completion in completions {
             match completion.session == id {
                 true => own = exec(completion),
-                false => self.completed(completion)?,
+                false => self.record_completion(completion)?,
             }
         }
-        own.ok_or_else(|| StageError {
+        own.ok_or_else(|| HarnessError {
             message: format!("`{sql}` has no answer"),
         })
     }
 
     /// Sends whatever can be sent, until everybody waits or has nothing to say.
-    fn go_on(&mut self) -> Result<(), StageError> {
-        let mut tried_again: Vec<usize> = Vec::new();
+    fn advance(&mut self) -> Result<(), HarnessError> {
+        let mut retried: Vec<usize> = Vec::new();
         loop {
-            let free = |a: &Actor| a.busy.is_none() && a.again.is_none() && !a.queue.is_empty();
+            let free = |a: &SessionState| {
+                a.in_flight.is_none() && a.retry.is_none() && !a.queue.is_empty()
+            };
             if let Some(actor) = self.actors.iter().position(free) {
                 if let Some(line) = self.actors[actor].queue.pop_front() {
-                    tried_again.clear();
+                    retried.clear();
                     if self.actors[actor].failed {
-                        self.give_up(actor, line)?;
+                        self.skip_line(actor, line)?;
                         continue;
                     }
                     self.send(actor, line)?;
@@ -216,8 +222,8 @@ impl Run<'_> {
             // Those whom SQLite's busy handler gave up on: once each time that others went on.
             let waits = self.actors.iter().enumerate();
             let waits = waits
-                .filter_map(|(i, a)| Some((a.again?, i)))
-                .filter(|(_, i)| !tried_again.contains(i));
+                .filter_map(|(i, a)| Some((a.retry?, i)))
+                .filter(|(_, i)| !retried.contains(i));
             let again = match self.level.latest_first {
                 true => waits.max(),
                 false => waits.min(),
@@ -225,38 +231,42 @@ impl Run<'_> {
             let Some((line, actor)) = again else {
                 return Ok(());
             };
-            tried_again.push(actor);
-            self.actors[actor].again = None;
+            retried.push(actor);
+            self.actors[actor].retry = None;
             self.send(actor, line)?;
-            if self.actors[actor].again.is_none() {
-                tried_again.clear();
+            if self.actors[actor].retry.is_none() {
+                retried.clear();
             }
         }
     }
 
     /// A line of a session that has failed: it says nothing, and rolls back where it would commit.
-    fn give_up(&mut self, actor: usize, line: usize) -> Result<(), StageError> {
+    fn skip_line(&mut self, actor: usize, line: usize) -> Result<(), HarnessError> {
         if self.lines[line].1 == "commit" {
             // An error would be that nothing is left to roll back.
-            let _ = self.at_once(actor, "rollback")?;
+            let _ = self.execute_now(actor, "rollback")?;
         }
         Ok(())
     }
 
-    fn send(&mut self, actor: usize, line: usize) -> Result<(), StageError> {
+    fn send(&mut self, actor: usize, line: usize) -> Result<(), HarnessError> {
         let sql = self.lines[line].1.clone();
         // Where the server leaves it open who of several waiters goes on first.
-        let waiting = self.actors.iter().filter_map(|a| Some((a.busy?.0, a.id)));
+        let waiting = self
+            .actors
+            .iter()
+            .filter_map(|a| Some((a.in_flight?.0, a.id)));
         let first = match self.level.latest_first {
             true => waiting.max().map(|(_, id)| id),
             false => None,
         };
-        self.actors[actor].busy = Some((line, Instant::now()));
-        self.stage.send(self.actors[actor].id, &statement(&sql))?;
-        for completion in self.stage.settle(first)? {
-            self.completed(completion)?;
+        self.actors[actor].in_flight = Some((line, Instant::now()));
+        self.harness.send(self.actors[actor].id, &statement(&sql))?;
+        for completion in self.harness.settle(first)? {
+            self.record_completion(completion)?;
         }
-        let waits = self.actors[actor].busy.is_some() || self.actors[actor].again == Some(line);
+        let waits =
+            self.actors[actor].in_flight.is_some() || self.actors[actor].retry == Some(line);
         if waits && !self.waited[line] {
             self.waited[line] = true;
             self.blocked.push(self.actors[actor].name.clone());
@@ -264,13 +274,13 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn completed(&mut self, completion: Completion) -> Result<(), StageError> {
+    fn record_completion(&mut self, completion: Completion) -> Result<(), HarnessError> {
         let session = completion.session;
         let Some(actor) = self.actors.iter().position(|a| a.id == session) else {
             return Ok(());
         };
         let (Some((line, since)), Some(result)) =
-            (self.actors[actor].busy.take(), exec(completion))
+            (self.actors[actor].in_flight.take(), exec(completion))
         else {
             return Ok(());
         };
@@ -278,7 +288,7 @@ impl Run<'_> {
             && &*error.code == "5"
             && since.elapsed() * 2 > timeout
         {
-            self.actors[actor].again = Some(line);
+            self.actors[actor].retry = Some(line);
             return Ok(());
         }
         if let Err(error) = &result {
@@ -290,12 +300,12 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn observed(self, anomaly: &Anomaly) -> Result<Observed, StageError> {
+    fn observed(self, anomaly: &Anomaly) -> Result<Observed, HarnessError> {
         let mut shows = Vec::new();
-        for what in &anomaly.shows {
-            shows.push(match what.split_once(' ') {
-                None if what == "final" => {
-                    let reply = self.stage.query("select * from test order by id")?;
+        for observation in &anomaly.shows {
+            shows.push(match observation.split_once(' ') {
+                None if observation == "final" => {
+                    let reply = self.harness.query("select * from test order by id")?;
                     reply.map_or_else(|e| format!("error {}", e.code), |reply| rows(&reply))
                 }
                 Some((name, "commits")) => self.commits(name).to_string(),
@@ -304,7 +314,7 @@ impl Run<'_> {
                     Some(Err(error)) => format!("error {}", error.code),
                     None => "-".to_owned(),
                 },
-                _ => match self.line(what) {
+                _ => match self.line(observation) {
                     Some(Ok(reply)) => rows(reply),
                     _ => "-".to_owned(),
                 },
@@ -321,7 +331,7 @@ impl Run<'_> {
         })
     }
 
-    fn line(&self, number: &str) -> Option<&Result<Reply, DbError>> {
+    fn line(&self, number: &str) -> Option<&Result<QueryResult, DbError>> {
         let number: usize = number.parse().ok()?;
         self.results.get(number.checked_sub(1)?)?.as_ref()
     }
@@ -347,14 +357,14 @@ fn statement(sql: &str) -> Statement {
     }
 }
 
-fn exec(completion: Completion) -> Option<Result<Reply, DbError>> {
-    match completion.answer {
-        Answer::Exec(result) => Some(result),
-        Answer::Batch(_) => None,
+fn exec(completion: Completion) -> Option<Result<QueryResult, DbError>> {
+    match completion.result {
+        StatementResult::Exec(result) => Some(result),
+        StatementResult::Batch(_) => None,
     }
 }
 
-fn rows(reply: &Reply) -> String {
+fn rows(reply: &QueryResult) -> String {
     let rows = reply.rows.iter().map(|row| {
         let values: Vec<String> = row.iter().map(ToString::to_string).collect();
         format!("({})", values.join(", "))
@@ -421,15 +431,15 @@ impl Cell {
     ///
     /// # Errors
     /// The level is not understood.
-    pub fn conditions(&self) -> Result<Level, String> {
+    pub fn settings(&self) -> Result<SessionSettings, String> {
         let unknown = || format!("unknown level `{}`", self.level);
         if let Some((_, begin)) = self.level.split_once('/') {
-            return Ok(Level {
+            return Ok(SessionSettings {
                 begin: begin.to_lowercase(),
                 has_no_for_update: true,
                 connect: Some("pragma busy_timeout = 100".to_owned()),
                 busy_timeout: Some(Duration::from_millis(100)),
-                ..Level::default()
+                ..SessionSettings::default()
             });
         }
         let words: Vec<&str> = self.level.split(' ').collect();
@@ -445,25 +455,25 @@ impl Cell {
             _ if self.engine == "MariaDB" => Some("OFF"),
             _ => None,
         };
-        Ok(Level {
+        Ok(SessionSettings {
             isolation: Some(isolation),
             connect: snapshot.map(|s| format!("SET SESSION innodb_snapshot_isolation = {s}")),
-            ..Level::default()
+            ..SessionSettings::default()
         })
     }
 
     /// How a run differs from what was observed; nothing if it does not.
-    pub fn difference(&self, got: &Observed) -> Option<String> {
+    pub fn difference(&self, actual: &Observed) -> Option<String> {
         let expected = &self.observed;
-        let shows = expected.shows.len() == got.shows.len()
+        let shows = expected.shows.len() == actual.shows.len()
             && expected
                 .shows
                 .iter()
-                .zip(&got.shows)
-                .all(|(expected, got)| expected == "*" || expected == got);
-        if shows && expected.errors == got.errors && expected.blocked == got.blocked {
+                .zip(&actual.shows)
+                .all(|(expected, actual)| expected == "*" || expected == actual);
+        if shows && expected.errors == actual.errors && expected.blocked == actual.blocked {
             return None;
         }
-        Some(format!("expected {expected:?}, got {got:?}"))
+        Some(format!("expected {expected:?}, got {actual:?}"))
     }
 }

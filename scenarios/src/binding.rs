@@ -6,11 +6,11 @@ use rowlock_model::Dialect;
 
 use crate::expr::Name;
 use crate::source::{Problem, Text};
-use crate::sql_text::{after_word, opaque_end};
+use crate::sql_text::{follows_word, skip_quoted_or_comment};
 
 /// A statement with its arguments still to be looked up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bound {
+pub struct BoundStatement {
     /// The statement as the file has it.
     pub text: Text,
     /// The statement as it is sent, with the placeholders of the database.
@@ -21,10 +21,10 @@ pub struct Bound {
     edits: Vec<(std::ops::Range<usize>, std::ops::Range<usize>)>,
 }
 
-impl Bound {
+impl BoundStatement {
     /// A statement that is sent as it is written.
-    pub(crate) fn verbatim(text: Text) -> Bound {
-        Bound {
+    pub(crate) fn verbatim(text: Text) -> BoundStatement {
+        BoundStatement {
             sql: text.text.clone(),
             text,
             args: Vec::new(),
@@ -65,19 +65,19 @@ pub(crate) fn bind(
     dialect: Dialect,
     resolve: &mut Resolve<'_>,
     problems: &mut Vec<Problem>,
-) -> Bound {
+) -> BoundStatement {
     let source = &*text.text;
     let mut sql = String::with_capacity(source.len());
     let mut args: Vec<Name> = Vec::new();
     let mut edits = Vec::new();
     let mut at = 0;
     while let Some(c) = source[at..].chars().next() {
-        if let Some(end) = opaque_end(source, at, dialect) {
+        if let Some(end) = skip_quoted_or_comment(source, at, dialect) {
             sql.push_str(&source[at..end]);
             at = end;
             continue;
         }
-        if let Some(length) = placeholder(source, at, dialect) {
+        if let Some(length) = native_placeholder_len(source, at, dialect) {
             problems.push(
                 Problem::new(
                     text.locate(at..at + length),
@@ -86,14 +86,14 @@ pub(crate) fn bind(
                 .help("bind a value with `:name`"),
             );
         }
-        let Some(binding) = binding(source, at) else {
+        let Some(binding) = parse_binding(source, at) else {
             sql.push(c);
             at += c.len_utf8();
             continue;
         };
         let sent = sql.len();
         match resolve(binding.first, binding.second) {
-            Ok(name) => placeholder_for(name, dialect, &mut sql, &mut args),
+            Ok(name) => push_placeholder(name, dialect, &mut sql, &mut args),
             Err(message) => {
                 problems.push(Problem::new(text.locate(at..binding.end), message));
             }
@@ -101,7 +101,7 @@ pub(crate) fn bind(
         edits.push((sent..sql.len(), at..binding.end));
         at = binding.end;
     }
-    Bound {
+    BoundStatement {
         text: text.clone(),
         sql: sql.into(),
         args,
@@ -110,11 +110,14 @@ pub(crate) fn bind(
 }
 
 /// The bindings that a text has, as byte ranges; for texts that may have none.
-pub(crate) fn bindings(source: &str, dialect: Dialect) -> Vec<std::ops::Range<usize>> {
+pub(crate) fn find_bindings(source: &str, dialect: Dialect) -> Vec<std::ops::Range<usize>> {
     let mut found = Vec::new();
     let mut at = 0;
     while let Some(c) = source[at..].chars().next() {
-        at = match (opaque_end(source, at, dialect), binding(source, at)) {
+        at = match (
+            skip_quoted_or_comment(source, at, dialect),
+            parse_binding(source, at),
+        ) {
             (Some(end), _) => end,
             (None, Some(binding)) => {
                 found.push(at..binding.end);
@@ -128,7 +131,7 @@ pub(crate) fn bindings(source: &str, dialect: Dialect) -> Vec<std::ops::Range<us
 
 /// Writes a placeholder. PostgreSQL numbers them, so a name that occurs twice is one argument (and
 /// has one type); elsewhere each occurrence is an argument of its own.
-fn placeholder_for(name: Name, dialect: Dialect, sql: &mut String, args: &mut Vec<Name>) {
+fn push_placeholder(name: Name, dialect: Dialect, sql: &mut String, args: &mut Vec<Name>) {
     if dialect != Dialect::Postgres {
         args.push(name);
         sql.push('?');
@@ -149,9 +152,9 @@ struct Binding<'a> {
 
 /// `:name` or `:name.name` at byte `at`. Not after another colon (a cast), a word, `)` or `]` (an
 /// array slice), and not `:=`.
-fn binding(source: &str, at: usize) -> Option<Binding<'_>> {
+fn parse_binding(source: &str, at: usize) -> Option<Binding<'_>> {
     let rest = source[at..].strip_prefix(':')?;
-    if after_word(source, at) || source[..at].ends_with([':', ')', ']']) {
+    if follows_word(source, at) || source[..at].ends_with([':', ')', ']']) {
         return None;
     }
     let first = word(rest)?;
@@ -172,7 +175,7 @@ fn word(s: &str) -> Option<&str> {
 }
 
 /// The length of a placeholder of the database's own at byte `at`.
-fn placeholder(source: &str, at: usize, dialect: Dialect) -> Option<usize> {
+fn native_placeholder_len(source: &str, at: usize, dialect: Dialect) -> Option<usize> {
     let rest = &source[at..];
     let follows = |accept: fn(char) -> bool| {
         let length = rest[1..].find(|c| !accept(c)).unwrap_or(rest.len() - 1);
@@ -180,10 +183,10 @@ fn placeholder(source: &str, at: usize, dialect: Dialect) -> Option<usize> {
     };
     let first = rest.chars().next()?;
     match (dialect, first) {
-        (Dialect::Postgres, '$') if !after_word(source, at) => follows(|c| c.is_ascii_digit()),
+        (Dialect::Postgres, '$') if !follows_word(source, at) => follows(|c| c.is_ascii_digit()),
         (Dialect::Postgres, _) => None,
         (_, '?') => Some(1),
-        (Dialect::Sqlite, '@' | '$') if !after_word(source, at) => follows(crate::expr::is_word),
+        (Dialect::Sqlite, '@' | '$') if !follows_word(source, at) => follows(crate::expr::is_word),
         _ => None,
     }
 }
@@ -237,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_binding() {
+    fn ignores_colons_that_are_not_bindings() {
         for sql in [
             "SELECT ':a', \":a\", $$:a$$, $x$ :a $x$, 1::int, x::int[] -- :a\n/* :a /* :a */ :a */",
             "SELECT a[b:c], f(x)[1:n], E'\\':a', y := 1, j ? 'k'",

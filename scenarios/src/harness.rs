@@ -4,24 +4,24 @@
 use std::time::Duration;
 
 use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::server_id::Numbered;
-use rowlock_model::{Batch, DbError, Dialect, Isolation, Reply};
+use rowlock_model::server_id::ServerIdKind;
+use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult};
 
 /// The stage itself failed (server unreachable, not disposable, lost): not an answer of a session.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct StageError {
+pub struct HarnessError {
     /// What happened, for a person; never with a password or a URL that has one.
     pub message: String,
 }
 
 /// The answer to a [`Statement`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum StatementResult {
     /// To a single statement.
-    Exec(Result<Reply, DbError>),
+    Exec(Result<QueryResult, DbError>),
     /// To a script; `Err` only when the connection is gone.
-    Batch(Result<Batch, DbError>),
+    Batch(Result<BatchResult, DbError>),
 }
 
 /// A session came to rest with an answer.
@@ -30,7 +30,7 @@ pub struct Completion {
     /// The session.
     pub session: SessionId,
     /// What it answered.
-    pub answer: Answer,
+    pub result: StatementResult,
 }
 
 /// A session is blocked.
@@ -59,7 +59,7 @@ pub struct Decision {
     /// Which way, from 0: the one that a stage takes by itself.
     pub taken: u16,
     /// How many there were.
-    pub of: u16,
+    pub alternatives: u16,
 }
 
 /// What a stage has to know to let statements pause, before the first one is sent.
@@ -83,31 +83,31 @@ pub struct PausingStatement {
 /// A server with scheduled sessions. Sessions are numbered from 0 in the order of connecting.
 ///
 /// Errors of a live stage end a run; they are never mistaken for answers.
-pub trait Stage {
+pub trait Harness {
     /// Which database this is.
     fn dialect(&self) -> Dialect;
 
     /// The server's name and version, for reports (`PostgreSQL 15.18`, `simulated PostgreSQL 15`).
-    fn version(&mut self) -> Result<String, StageError>;
+    fn version(&mut self) -> Result<String, HarnessError>;
 
     /// Closes every session, gives a fresh, empty database, and runs the set-up scripts in it, each
     /// sent as one message.
-    fn reset(&mut self, setup: &[String]) -> Result<(), StageError>;
+    fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError>;
 
     /// Opens a session. Its label is for messages and for `application_name`.
     fn connect(
         &mut self,
         label: &str,
         isolation: Option<Isolation>,
-    ) -> Result<SessionId, StageError>;
+    ) -> Result<SessionId, HarnessError>;
 
     /// Sends a statement to an idle session and returns at once.
-    fn send(&mut self, session: SessionId, statement: &Statement) -> Result<(), StageError>;
+    fn send(&mut self, session: SessionId, statement: &Statement) -> Result<(), HarnessError>;
 
     /// Waits until every session is idle, gone or blocked, and returns the answers that came since
     /// the last call. `first` names the session that a schedule wants to go on first where the
     /// server leaves the order open; a live stage ignores it, see [`go_first`](Self::go_first).
-    fn settle(&mut self, first: Option<SessionId>) -> Result<Vec<Completion>, StageError>;
+    fn settle(&mut self, first: Option<SessionId>) -> Result<Vec<Completion>, HarnessError>;
 
     /// What the server told besides the last answer of a session, as a line (`mysql_info`: `Rows
     /// matched: 1  Changed: 1  Warnings: 0`); empty if nothing, `None` where the stage does not know.
@@ -117,21 +117,21 @@ pub trait Stage {
     }
 
     /// The sessions that are blocked now, ascending.
-    fn blocked(&mut self) -> Result<Vec<Blocked>, StageError>;
+    fn blocked(&mut self) -> Result<Vec<Blocked>, HarnessError>;
 
     /// A deadlock exists: lets the deadlock check of `victim` be the one that fires, and settles. A
     /// live stage arranges for it beforehand as far as the server allows (PostgreSQL: per-session
     /// `deadlock_timeout`), see [`Stage::plan_victims`].
-    fn deadlock(&mut self, victim: SessionId) -> Result<Vec<Completion>, StageError>;
+    fn deadlock(&mut self, victim: SessionId) -> Result<Vec<Completion>, HarnessError>;
 
     /// Tells before the first statement which sessions will be deadlock victims in this schedule.
-    fn plan_victims(&mut self, victims: &[SessionId]) -> Result<(), StageError>;
+    fn plan_victims(&mut self, victims: &[SessionId]) -> Result<(), HarnessError>;
 
     /// Where the server leaves open what happens next, a simulated stage takes these ways, one after
     /// the other from the next [`reset`](Self::reset) on, and the first way after the last of them. A
     /// live stage has no say in that.
-    fn decide(&mut self, ways: &[u16]) {
-        let _ = ways;
+    fn set_decisions(&mut self, choices: &[u16]) {
+        let _ = choices;
     }
 
     /// The decisions since the last reset. A live stage knows of none.
@@ -141,7 +141,7 @@ pub trait Stage {
 
     /// What a number in a reply of this stage stands for, if the server gave it by itself. Only a
     /// simulated stage knows: its numbers are such that data hardly has them by chance.
-    fn numbered(&self, number: i64) -> Option<Numbered> {
+    fn server_id_kind(&self, number: i64) -> Option<ServerIdKind> {
         let _ = number;
         None
     }
@@ -151,9 +151,9 @@ pub trait Stage {
     ///
     /// # Errors
     /// This server cannot be made to do so; says why.
-    fn pause_at(&mut self, plan: &PausePlan) -> Result<(), StageError> {
+    fn pause_at(&mut self, plan: &PausePlan) -> Result<(), HarnessError> {
         let _ = plan;
-        Err(StageError {
+        Err(HarnessError {
             message: "statements cannot be made to pause between row locks here".to_owned(),
         })
     }
@@ -162,7 +162,7 @@ pub trait Stage {
     ///
     /// # Errors
     /// The server cannot be asked.
-    fn paused(&mut self) -> Result<Vec<Paused>, StageError> {
+    fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
         Ok(Vec::new())
     }
 
@@ -171,8 +171,8 @@ pub trait Stage {
     ///
     /// # Errors
     /// It does not pause.
-    fn proceed(&mut self, session: SessionId) -> Result<(), StageError> {
-        Err(StageError {
+    fn proceed(&mut self, session: SessionId) -> Result<(), HarnessError> {
+        Err(HarnessError {
             message: format!("session {} does not pause", session.0),
         })
     }
@@ -183,7 +183,7 @@ pub trait Stage {
     ///
     /// # Errors
     /// They should be held back but cannot be.
-    fn hold(&mut self, sessions: &[SessionId]) -> Result<(), StageError> {
+    fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
         let _ = sessions;
         Ok(())
     }
@@ -194,7 +194,7 @@ pub trait Stage {
     ///
     /// # Errors
     /// The others should be held back but cannot be.
-    fn go_first(&mut self, session: SessionId) -> Result<(), StageError> {
+    fn prioritize(&mut self, session: SessionId) -> Result<(), HarnessError> {
         let _ = session;
         Ok(())
     }
@@ -205,10 +205,10 @@ pub trait Stage {
     ///
     /// # Errors
     /// There is no pooler for this server.
-    fn pool(&mut self, size: u8) -> Result<(), StageError> {
+    fn pool(&mut self, size: u8) -> Result<(), HarnessError> {
         match size {
             0 => Ok(()),
-            _ => Err(StageError {
+            _ => Err(HarnessError {
                 message: format!("there is no pooler for {} here", self.dialect()),
             }),
         }
@@ -226,8 +226,8 @@ pub trait Stage {
     ///
     /// # Errors
     /// It does not wait for one, or that connection is not free.
-    fn route(&mut self, session: SessionId, backend: u8) -> Result<(), StageError> {
-        Err(StageError {
+    fn route(&mut self, session: SessionId, backend: u8) -> Result<(), HarnessError> {
+        Err(HarnessError {
             message: format!(
                 "session {} waits for no server connection (nor for {})",
                 session.0,
@@ -237,14 +237,14 @@ pub trait Stage {
     }
 
     /// The client of a session goes away without a word; what it sent goes on.
-    fn drop_client(&mut self, session: SessionId) -> Result<(), StageError>;
+    fn drop_client(&mut self, session: SessionId) -> Result<(), HarnessError>;
 
     /// The server ends the session (`pg_terminate_backend`, `KILL`, closing the file).
-    fn terminate(&mut self, session: SessionId) -> Result<(), StageError>;
+    fn terminate(&mut self, session: SessionId) -> Result<(), HarnessError>;
 
     /// Time passes on the server. A live stage really waits.
-    fn advance(&mut self, by: Duration) -> Result<(), StageError>;
+    fn advance(&mut self, by: Duration) -> Result<(), HarnessError>;
 
     /// Runs a query outside the scheduled sessions, on the committed state.
-    fn query(&mut self, sql: &str) -> Result<Result<Reply, DbError>, StageError>;
+    fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError>;
 }

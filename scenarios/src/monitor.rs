@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rowlock_model::{Row, Value};
 
 use crate::scenario::{Case, EventTest, Test, When};
-use crate::script::Told;
+use crate::script::PropertyEvent;
 
 /// Watches the events of one property.
 #[derive(Clone, Debug)]
@@ -31,9 +31,9 @@ pub struct EventState {
 
 /// What a monitor says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Remark {
+pub enum MonitorResult {
     /// Nothing special.
-    Fine,
+    Ok,
     /// What should happen at least once in the exploration has happened.
     Happened,
     /// The property does not hold; what was seen, in one line.
@@ -42,7 +42,7 @@ pub enum Remark {
 
 impl EventMonitor {
     /// The monitors of all properties of a case that are about events, in their order.
-    pub fn of(case: &Case) -> Vec<EventMonitor> {
+    pub fn for_case(case: &Case) -> Vec<EventMonitor> {
         let labels: Arc<[Arc<str>]> = case.processes.iter().map(|p| p.label.clone()).collect();
         let of_property = |(index, property): (usize, &crate::scenario::Property)| {
             let Test::Event(test) = &property.test else {
@@ -93,89 +93,95 @@ impl EventMonitor {
 
     /// Takes note of what process `process` (its index in the case) told this property. `rows` are
     /// those of the property's query, if it has one: no row, no event.
-    pub fn see(
+    pub fn observe(
         &self,
         state: &mut EventState,
         process: usize,
-        told: &Told,
+        event: &PropertyEvent,
         rows: Option<&[Row]>,
-    ) -> Remark {
-        debug_assert_eq!(told.property, self.property);
+    ) -> MonitorResult {
+        debug_assert_eq!(event.property, self.property);
         if rows.is_some_and(<[Row]>::is_empty) {
-            return Remark::Fine;
+            return MonitorResult::Ok;
         }
-        if told.ends {
-            return self.gone(state, process);
+        if event.ends {
+            return self.leave(state, process);
         }
         if self.when == When::Sometimes {
-            return Remark::Happened;
+            return MonitorResult::Happened;
         }
         if self.test.has_end {
             return self.enter(state, process);
         }
-        let value = told.per.clone().unwrap_or(Value::Null);
+        let value = event.per.clone().unwrap_or(Value::Null);
         let count = state.count(&value);
-        if *count < self.enough() {
+        if *count < self.saturation_limit() {
             *count += 1;
         }
         let (count, most) = (*count, self.test.at_most.unwrap_or(u32::MAX));
         if self.when != When::Always || count <= most {
-            return Remark::Fine;
+            return MonitorResult::Ok;
         }
-        Remark::Violated(match rows.and_then(|rows| rows.first()) {
-            Some(row) => format!("{}: the query returned {}", self.label(process), text(row)),
+        MonitorResult::Violated(match rows.and_then(|rows| rows.first()) {
+            Some(row) => format!(
+                "{}: the query returned {}",
+                self.label(process),
+                format_row(row)
+            ),
             None => self.too_many(&value, count, most),
         })
     }
 
     /// A process has ended or crashed: it is no longer inside of anything.
-    pub fn gone(&self, state: &mut EventState, process: usize) -> Remark {
+    pub fn leave(&self, state: &mut EventState, process: usize) -> MonitorResult {
         state.inside.retain(|inside| *inside != process);
-        Remark::Fine
+        MonitorResult::Ok
     }
 
     /// The end of a complete run.
-    pub fn at_end(&self, state: &EventState) -> Remark {
+    pub fn at_end(&self, state: &EventState) -> MonitorResult {
         if self.when != When::AtEnd {
-            return Remark::Fine;
+            return MonitorResult::Ok;
         }
         let most = self.test.at_most.unwrap_or(u32::MAX);
         let least = self.test.at_least.unwrap_or(0);
         if state.counts.is_empty() && least > 0 {
-            return Remark::Violated(format!("never happened, at least {least} times expected"));
+            return MonitorResult::Violated(format!(
+                "never happened, at least {least} times expected"
+            ));
         }
         for (value, count) in &state.counts {
             if *count > most {
-                return Remark::Violated(self.too_many(value, *count, most));
+                return MonitorResult::Violated(self.too_many(value, *count, most));
             }
             if *count < least {
-                return Remark::Violated(format!(
+                return MonitorResult::Violated(format!(
                     "happened {}{}, at least {least} times expected",
                     times(*count),
-                    of_value(value)
+                    value_suffix(value)
                 ));
             }
         }
-        Remark::Fine
+        MonitorResult::Ok
     }
 
-    fn enter(&self, state: &mut EventState, process: usize) -> Remark {
+    fn enter(&self, state: &mut EventState, process: usize) -> MonitorResult {
         if let Err(at) = state.inside.binary_search(&process) {
             state.inside.insert(at, process);
         }
         let most = self.test.at_most.unwrap_or(u32::MAX) as usize;
         if state.inside.len() <= most {
-            return Remark::Fine;
+            return MonitorResult::Ok;
         }
         let inside: Vec<&str> = state.inside.iter().map(|p| self.label(*p)).collect();
-        Remark::Violated(format!(
+        MonitorResult::Violated(format!(
             "{} are inside at once, at most {most} may be",
             inside.join(" and ")
         ))
     }
 
     /// The first count that makes no further difference.
-    fn enough(&self) -> u32 {
+    fn saturation_limit(&self) -> u32 {
         let most = self.test.at_most.map_or(0, |most| most + 1);
         most.max(self.test.at_least.unwrap_or(0))
     }
@@ -184,7 +190,7 @@ impl EventMonitor {
         format!(
             "happened {}{}, at most {} expected",
             times(count),
-            of_value(value),
+            value_suffix(value),
             times(most)
         )
     }
@@ -217,14 +223,14 @@ fn times(n: u32) -> String {
     }
 }
 
-fn of_value(value: &Value) -> String {
+fn value_suffix(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         value => format!(" for `{value}`"),
     }
 }
 
-fn text(row: &Row) -> String {
+fn format_row(row: &Row) -> String {
     let values: Vec<String> = row.iter().map(Value::to_string).collect();
     format!("({})", values.join(", "))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rowlock_model::schedule::{Granularity, Loss};
 use rowlock_model::{Isolation, Outcome};
 
-use crate::scenario::{Process, duration};
+use crate::scenario::{Process, parse_duration};
 use crate::source::{Problem, Text};
 
 /// A pinned schedule with the outcomes that its file gives for one database and level.
@@ -110,7 +110,7 @@ pub struct ExpectedEvent {
     /// The outcome of what the event itself sends; [`Expected::Text`] `ok` if it sends nothing.
     pub own: Expected,
     /// Waiters that go on, in order: session, index of the step, outcome.
-    pub then: Vec<(SessionRef, usize, Expected)>,
+    pub resumed: Vec<(SessionRef, usize, Expected)>,
     /// Where it stands in the file.
     pub span: Range<usize>,
 }
@@ -229,12 +229,12 @@ pub fn session_label(processes: &[Process], session: SessionRef) -> String {
 }
 
 /// The names that tokens and outcomes use.
-pub(crate) struct Names<'a> {
+pub(crate) struct NameResolver<'a> {
     pub(crate) processes: &'a [Process],
     pub(crate) observers: &'a [Observer],
 }
 
-impl Names<'_> {
+impl NameResolver<'_> {
     fn process(&self, label: &str) -> Result<usize, String> {
         let found = self.processes.iter().position(|p| *p.label == *label);
         found.ok_or_else(|| {
@@ -264,12 +264,12 @@ impl Names<'_> {
         let found = steps.iter().position(|step| *step.name == *name);
         found.ok_or_else(|| {
             let names: Vec<Arc<str>> = steps.iter().map(|step| step.name.clone()).collect();
-            crate::scenario::no_such("step", name, &names)
+            crate::scenario::unknown_name("step", name, &names)
         })
     }
 
     /// `worker-1:take`, or `take` where one process only has such a step.
-    fn step_of_any(&self, written: &str) -> Result<(usize, usize), String> {
+    fn resolve_step(&self, written: &str) -> Result<(usize, usize), String> {
         if let Some((label, step)) = written.split_once(':') {
             let process = self.process(label)?;
             return Ok((process, self.step(process, step)?));
@@ -288,13 +288,13 @@ impl Names<'_> {
 
     fn action(&self, token: &str) -> Result<PinnedAction, String> {
         if let Some(by) = token.strip_prefix('+') {
-            return Ok(PinnedAction::Advance(duration(by)?));
+            return Ok(PinnedAction::Advance(parse_duration(by)?));
         }
         if let Some(name) = token.strip_prefix('?') {
             let found = self.observers.iter().position(|o| *o.name == *name);
             return found.map(PinnedAction::Observe).ok_or_else(|| {
                 let names: Vec<Arc<str>> = self.observers.iter().map(|o| o.name.clone()).collect();
-                crate::scenario::no_such("observer", name, &names)
+                crate::scenario::unknown_name("observer", name, &names)
             });
         }
         if let Some((step, loss)) = token.split_once('!') {
@@ -308,11 +308,11 @@ impl Names<'_> {
                     ));
                 }
             };
-            let (process, step) = self.step_of_any(step)?;
+            let (process, step) = self.resolve_step(step)?;
             return Ok(PinnedAction::Lose(process, step, loss));
         }
-        if let Some((label, what)) = token.split_once(':') {
-            match what {
+        if let Some((label, verb)) = token.split_once(':') {
+            match verb {
                 "crash" => return self.process(label).map(PinnedAction::Crash),
                 "notice" => return self.process(label).map(PinnedAction::Notice),
                 "kill" => return self.session(label).map(PinnedAction::Kill),
@@ -323,44 +323,44 @@ impl Names<'_> {
                 "late" => return self.session(label).map(PinnedAction::Late),
                 _ => {}
             }
-            if let Some(number) = what.strip_prefix("backend-") {
+            if let Some(number) = verb.strip_prefix("backend-") {
                 let number = number.parse::<u8>().ok();
-                let place = number.and_then(|number| number.checked_sub(1));
-                let place = place.ok_or("server connections are numbered from 1")?;
-                return Ok(PinnedAction::Route(self.session(label)?, place));
+                let index = number.and_then(|number| number.checked_sub(1));
+                let index = index.ok_or("server connections are numbered from 1")?;
+                return Ok(PinnedAction::Route(self.session(label)?, index));
             }
         }
-        let (process, step) = self.step_of_any(token)?;
+        let (process, step) = self.resolve_step(token)?;
         Ok(PinnedAction::Step(process, step))
     }
 
     /// An outcome with what follows it: `ok; worker-2:take 1 affected`.
-    fn expected(&self, text: &Text) -> Result<ExpectedEvent, String> {
+    fn parse_expected(&self, text: &Text) -> Result<ExpectedEvent, String> {
         let mut parts = text.text.split("; ");
         let own = Expected::parse(parts.next().unwrap_or_default())?;
-        let mut then: Vec<(SessionRef, usize, Expected)> = Vec::new();
+        let mut resumed: Vec<(SessionRef, usize, Expected)> = Vec::new();
         for part in parts {
             let (step, outcome) = part
                 .trim_start()
                 .split_once(' ')
                 .ok_or_else(|| format!("`{part}` is not `process:step outcome`"))?;
-            let (process, step) = self.step_of_any(step)?;
+            let (process, step) = self.resolve_step(step)?;
             let session = self.processes[process].steps()[step].session;
             let session = SessionRef { process, session };
-            then.push((session, step, Expected::parse(outcome)?));
+            resumed.push((session, step, Expected::parse(outcome)?));
         }
         Ok(ExpectedEvent {
             own,
-            then,
+            resumed,
             span: text.span.clone(),
         })
     }
 }
 
 /// The tokens of a schedule with their actions.
-pub(crate) fn actions(
+pub(crate) fn parse_actions(
     schedule: &Text,
-    names: &Names<'_>,
+    names: &NameResolver<'_>,
     problems: &mut Vec<Problem>,
 ) -> Vec<(Arc<str>, Range<usize>, Option<PinnedAction>)> {
     let source = &*schedule.text;
@@ -379,13 +379,13 @@ pub(crate) fn actions(
 }
 
 /// The outcomes of a schedule, one for each of its tokens.
-pub(crate) fn outcomes(
+pub(crate) fn parse_outcomes(
     texts: &[Text],
-    names: &Names<'_>,
+    names: &NameResolver<'_>,
     problems: &mut Vec<Problem>,
 ) -> Vec<Option<ExpectedEvent>> {
     let parsed = texts.iter().map(|text| {
-        let expected = names.expected(text);
+        let expected = names.parse_expected(text);
         expected
             .map_err(|message| problems.push(Problem::new(text.span.clone(), message)))
             .ok()

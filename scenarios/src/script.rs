@@ -11,10 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::{
-    Batch, DbError, Dialect, ErrorClass, Reply, TransactionStatus, Value, schedule::Statement,
+    BatchResult, DbError, Dialect, ErrorClass, QueryResult, TransactionStatus, Value,
+    schedule::Statement,
 };
 
-use crate::binding::Bound;
+use crate::binding::BoundStatement;
 use crate::expr::{Attribute, Environment, EvalError, Expr, Name};
 use crate::scenario::{Body, Event, Process, Program, Step, StepAction};
 
@@ -37,14 +38,14 @@ enum Label {
     /// This one.
     Fixed(Arc<str>),
     /// That of whoever runs the script, who is asked when an expression names it.
-    Asked(fn() -> Arc<str>),
+    Dynamic(fn() -> Arc<str>),
 }
 
 impl Label {
     fn get(&self) -> Arc<str> {
         match self {
             Label::Fixed(label) => Arc::clone(label),
-            Label::Asked(ask) => ask(),
+            Label::Dynamic(current_label) => current_label(),
         }
     }
 }
@@ -58,7 +59,7 @@ pub struct ScriptState {
     round: u32,
     vars: Box<[Value]>,
     results: Box<[Value]>,
-    links: Box<[Link]>,
+    sessions: Box<[SessionStatus]>,
     /// How often its client may still stop waiting for a reply.
     cancels: u32,
     mode: Mode,
@@ -66,13 +67,13 @@ pub struct ScriptState {
 
 /// A session as its process knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Link {
+enum SessionStatus {
     /// Open, without a transaction that the process began.
     Open,
     /// Inside a transaction that the process began.
     InTransaction,
     /// Closed or lost; connected again before its next use.
-    Gone,
+    Disconnected,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -87,20 +88,20 @@ enum Mode {
 
 /// What a process does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Next {
+pub struct NextAction {
     /// The name of the step.
     pub step: Arc<str>,
     /// The session that it concerns, from 0; 0 where it concerns none.
     pub session: u8,
     /// What it does.
-    pub act: Act,
+    pub action: Action,
     /// Whether the client may stop waiting for the reply.
     pub cancel: bool,
 }
 
 /// What there is to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum Action {
     /// Opens the session again.
     Connect,
     /// Sends a statement or, if it says so, a script.
@@ -119,11 +120,11 @@ pub enum Act {
 
 /// What became of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ActionResult {
     /// The answer to a single statement.
-    Exec(Result<Reply, DbError>),
+    Exec(Result<QueryResult, DbError>),
     /// The answer to a script.
-    Batch(Result<Batch, DbError>),
+    Batch(Result<BatchResult, DbError>),
     /// A sleep, an application step or a close is over.
     Done,
     /// The session is open again, or could not be opened.
@@ -134,7 +135,7 @@ pub enum Answer {
 
 /// Something that a process tells a property.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Told {
+pub struct PropertyEvent {
     /// Index of the property in its case.
     pub property: usize,
     /// It ends what an earlier one began.
@@ -147,7 +148,7 @@ pub struct Told {
 
 impl Script {
     /// The script of a process; `None` if it is an actor.
-    pub fn of(process: &Process, dialect: Dialect) -> Option<Script> {
+    pub fn for_process(process: &Process, dialect: Dialect) -> Option<Script> {
         let Body::Steps(program) = &process.body else {
             return None;
         };
@@ -162,8 +163,8 @@ impl Script {
 
     /// The same script for every process of its group: `ask` gives the label of the one that runs.
     #[must_use]
-    pub fn shared(mut self, ask: fn() -> Arc<str>) -> Script {
-        self.label = Label::Asked(ask);
+    pub fn shared(mut self, current_label: fn() -> Arc<str>) -> Script {
+        self.label = Label::Dynamic(current_label);
         self
     }
 
@@ -178,8 +179,8 @@ impl Script {
             next: 0,
             round: 1,
             vars: self.program.vars.clone().into(),
-            results: self.blank_results(),
-            links: vec![Link::Open; usize::from(self.sessions)].into(),
+            results: self.default_results(),
+            sessions: vec![SessionStatus::Open; usize::from(self.sessions)].into(),
             cancels: self.program.cancels,
             mode: Mode::Running,
         }
@@ -190,11 +191,15 @@ impl Script {
     ///
     /// # Errors
     /// An expression has no value.
-    pub fn next(&self, state: &mut ScriptState, now: &dyn Fn() -> i64) -> Result<Next, EvalError> {
+    pub fn next(
+        &self,
+        state: &mut ScriptState,
+        now: &dyn Fn() -> i64,
+    ) -> Result<NextAction, EvalError> {
         loop {
             match state.mode {
-                Mode::Ended => return Ok(Next::plain("end", 0, Act::End)),
-                Mode::Stopped => return Ok(Next::plain("stop", 0, Act::Stop)),
+                Mode::Ended => return Ok(NextAction::plain("end", 0, Action::End)),
+                Mode::Stopped => return Ok(NextAction::plain("stop", 0, Action::Stop)),
                 Mode::RollingBack => match self.open_transaction(state) {
                     Some(session) => {
                         let statement = Statement {
@@ -202,7 +207,11 @@ impl Script {
                             args: Vec::new(),
                             batch: false,
                         };
-                        return Ok(Next::plain("rollback", session, Act::Send(statement)));
+                        return Ok(NextAction::plain(
+                            "rollback",
+                            session,
+                            Action::Send(statement),
+                        ));
                     }
                     None => {
                         state.mode = Mode::Running;
@@ -218,10 +227,10 @@ impl Script {
                     if let Some(when) = &step.when
                         && !when.holds(&env)?
                     {
-                        self.leave(state);
+                        self.advance(state);
                         continue;
                     }
-                    return Ok(self.act(step, state, &env));
+                    return Ok(self.action_for(step, state, &env));
                 }
             }
         }
@@ -232,79 +241,80 @@ impl Script {
     ///
     /// # Errors
     /// An expression has no value.
-    pub fn done(
+    pub fn complete(
         &self,
         state: &mut ScriptState,
-        answer: &Answer,
+        action_result: &ActionResult,
         now: &dyn Fn() -> i64,
-    ) -> Result<Vec<Told>, EvalError> {
-        let result = StepResult::of(answer);
+    ) -> Result<Vec<PropertyEvent>, EvalError> {
+        let result = StepResult::new(action_result);
         match state.mode {
             Mode::Ended | Mode::Stopped => Ok(Vec::new()),
             Mode::RollingBack => {
                 if let Some(session) = self.open_transaction(state) {
-                    state.links[usize::from(session)] = match result.lost() {
-                        true => Link::Gone,
-                        false => Link::Open,
+                    state.sessions[usize::from(session)] = match result.is_connection_lost() {
+                        true => SessionStatus::Disconnected,
+                        false => SessionStatus::Open,
                     };
                 }
-                self.tell("rollback", &result, state, now)
+                self.emit_events("rollback", &result, state, now)
             }
-            Mode::Running => self.step_done(state, answer, &result, now),
+            Mode::Running => self.step_done(state, action_result, &result, now),
         }
     }
 
     fn step_done(
         &self,
         state: &mut ScriptState,
-        answer: &Answer,
+        action_result: &ActionResult,
         result: &StepResult<'_>,
         now: &dyn Fn() -> i64,
-    ) -> Result<Vec<Told>, EvalError> {
+    ) -> Result<Vec<PropertyEvent>, EvalError> {
         let index = usize::from(state.next);
         let step = &self.program.steps[index];
-        let link = &mut state.links[usize::from(step.session)];
-        if let Answer::Connected(connected) = answer {
+        let status = &mut state.sessions[usize::from(step.session)];
+        if let ActionResult::Connected(connected) = action_result {
             if connected.is_ok() {
-                *link = Link::Open;
+                *status = SessionStatus::Open;
                 return Ok(Vec::new());
             }
-        } else if matches!(step.action, StepAction::Close) || result.lost() {
-            *link = Link::Gone;
+        } else if matches!(step.action, StepAction::Close) || result.is_connection_lost() {
+            *status = SessionStatus::Disconnected;
         } else {
-            *link = result.link_after(*link, step);
+            *status = result.status_after(*status, step);
         }
         state.cancels -= u32::from(result.cancelled);
-        self.keep(state, index, result)?;
-        self.set(step, state, result, now)?;
-        let told = self.tell(&step.name, result, state, now)?;
+        self.store_results(state, index, result)?;
+        self.assign_variables(step, state, result, now)?;
+        let emitted = self.emit_events(&step.name, result, state, now)?;
         match result.error {
             Some(error) if step.retry.contains(&error.class) => {
                 state.mode = match self.may_begin_round(state) {
                     true => Mode::RollingBack,
                     false => Mode::Stopped,
                 };
-                self.forget(state);
+                self.clear_dead_state(state);
             }
             Some(_) if !step.continue_on_error => {
                 state.mode = Mode::Stopped;
-                self.forget(state);
+                self.clear_dead_state(state);
             }
-            _ => self.leave(state),
+            _ => self.advance(state),
         }
-        Ok(told)
+        Ok(emitted)
     }
 
     /// What step `index` sends where the order of steps is fixed from outside: conditions are not
     /// asked, and sessions are taken to be open.
-    pub(crate) fn fixed_act(
+    pub(crate) fn pinned_action(
         &self,
         index: usize,
         state: &ScriptState,
         now: &dyn Fn() -> i64,
-    ) -> Act {
+    ) -> Action {
         let env = self.env(state, now, None);
-        self.act(&self.program.steps[index], state, &env).act
+        self.action_for(&self.program.steps[index], state, &env)
+            .action
     }
 
     /// Takes note of the answer to a step where the order is fixed from outside; nothing is
@@ -312,21 +322,21 @@ impl Script {
     ///
     /// # Errors
     /// An expression has no value.
-    pub(crate) fn fixed_done(
+    pub(crate) fn complete_pinned(
         &self,
         index: usize,
         state: &mut ScriptState,
-        answer: &Answer,
+        action_result: &ActionResult,
         now: &dyn Fn() -> i64,
     ) -> Result<(), EvalError> {
-        let result = StepResult::of(answer);
+        let result = StepResult::new(action_result);
         let step = &self.program.steps[index];
-        self.keep(state, index, &result)?;
-        self.set(step, state, &result, now)
+        self.store_results(state, index, &result)?;
+        self.assign_variables(step, state, &result, now)
     }
 
     /// Sets the variables of a step that is done without an error.
-    fn set(
+    fn assign_variables(
         &self,
         step: &Step,
         state: &mut ScriptState,
@@ -348,7 +358,7 @@ impl Script {
     /// # Errors
     /// Somebody reads a column that the reply does not have. Null in its place would let later steps
     /// change nothing, and every property hold.
-    fn keep(
+    fn store_results(
         &self,
         state: &mut ScriptState,
         index: usize,
@@ -357,7 +367,7 @@ impl Script {
         for (slot, (step, attribute)) in self.program.layout.results.iter().enumerate() {
             if *step == index {
                 if let (Attribute::Column(column), Some(reply)) = (attribute, result.reply) {
-                    has_column(&self.program.steps[index], reply, column)?;
+                    check_column(&self.program.steps[index], reply, column)?;
                 }
                 state.results[slot] = result.attribute(attribute, "");
             }
@@ -366,12 +376,12 @@ impl Script {
     }
 
     /// Goes on to the next step, and forgets what no later one reads.
-    fn leave(&self, state: &mut ScriptState) {
+    fn advance(&self, state: &mut ScriptState) {
         state.next += 1;
-        let blanks = self.program.layout.results.iter();
-        for (slot, (_, attribute)) in blanks.enumerate() {
+        let slots = self.program.layout.results.iter();
+        for (slot, (_, attribute)) in slots.enumerate() {
             if self.program.last_use[slot] < usize::from(state.next) {
-                state.results[slot] = blank(attribute);
+                state.results[slot] = default_value(attribute);
             }
         }
     }
@@ -389,7 +399,7 @@ impl Script {
             self.begin_round(state);
         } else {
             state.mode = Mode::Ended;
-            self.forget(state);
+            self.clear_dead_state(state);
         }
         Ok(())
     }
@@ -400,16 +410,16 @@ impl Script {
 
     fn begin_round(&self, state: &mut ScriptState) {
         state.next = 0;
-        state.results = self.blank_results();
+        state.results = self.default_results();
         if self.program.rounds != 0 || self.program.reads_round {
             state.round += 1;
         }
     }
 
     /// An ended process remembers nothing; a retrying one nothing but its variables and sessions.
-    fn forget(&self, state: &mut ScriptState) {
+    fn clear_dead_state(&self, state: &mut ScriptState) {
         state.next = 0;
-        state.results = self.blank_results();
+        state.results = self.default_results();
         if matches!(state.mode, Mode::Ended | Mode::Stopped) {
             state.round = 1;
             state.cancels = 0;
@@ -417,64 +427,66 @@ impl Script {
         }
     }
 
-    fn blank_results(&self) -> Box<[Value]> {
+    fn default_results(&self) -> Box<[Value]> {
         let slots = self.program.layout.results.iter();
-        slots.map(|(_, attribute)| blank(attribute)).collect()
+        slots
+            .map(|(_, attribute)| default_value(attribute))
+            .collect()
     }
 
     fn open_transaction(&self, state: &ScriptState) -> Option<u8> {
-        let links = (0..self.sessions).zip(state.links.iter());
-        let mut open = links.filter(|(_, link)| **link == Link::InTransaction);
+        let statuses = (0..self.sessions).zip(state.sessions.iter());
+        let mut open = statuses.filter(|(_, status)| **status == SessionStatus::InTransaction);
         open.next().map(|(session, _)| session)
     }
 
-    fn act(&self, step: &Step, state: &ScriptState, env: &Env<'_>) -> Next {
+    fn action_for(&self, step: &Step, state: &ScriptState, env: &Env<'_>) -> NextAction {
         let sends = matches!(step.action, StepAction::Sql(_) | StepAction::Batch(_));
-        let gone = state.links[usize::from(step.session)] == Link::Gone;
-        let act = match &step.action {
-            _ if sends && gone => Act::Connect,
-            StepAction::Sql(bound) => Act::Send(Statement {
+        let disconnected = state.sessions[usize::from(step.session)] == SessionStatus::Disconnected;
+        let action = match &step.action {
+            _ if sends && disconnected => Action::Connect,
+            StepAction::Sql(bound) => Action::Send(Statement {
                 sql: bound.sql.clone(),
                 args: bound.args.iter().map(|name| env.value(name)).collect(),
                 batch: false,
             }),
-            StepAction::Batch(text) => Act::Send(Statement {
+            StepAction::Batch(text) => Action::Send(Statement {
                 sql: text.text.clone(),
                 args: Vec::new(),
                 batch: true,
             }),
-            StepAction::Sleep(duration) => Act::Sleep(*duration),
-            StepAction::App(text) => Act::App(text.clone()),
-            StepAction::Close => Act::Close,
+            StepAction::Sleep(duration) => Action::Sleep(*duration),
+            StepAction::App(text) => Action::App(text.clone()),
+            StepAction::Close => Action::Close,
         };
-        Next {
+        NextAction {
             step: step.name.clone(),
             session: step.session,
-            cancel: step.cancel && state.cancels > 0 && matches!(act, Act::Send(_)),
-            act,
+            cancel: step.cancel && state.cancels > 0 && matches!(action, Action::Send(_)),
+            action,
         }
     }
 
     /// What the properties are told when a step is done.
-    fn tell(
+    fn emit_events(
         &self,
         step: &str,
         result: &StepResult<'_>,
         state: &ScriptState,
         now: &dyn Fn() -> i64,
-    ) -> Result<Vec<Told>, EvalError> {
+    ) -> Result<Vec<PropertyEvent>, EvalError> {
         let mut env = self.env(state, now, None);
         env.done = Some((step, result));
-        let asked = |event: &&Event| {
+        let applies = |event: &&Event| {
             event.steps.is_empty() || event.steps.iter().any(|name| **name == *step)
         };
-        let mut told = Vec::new();
-        for event in self.events.iter().filter(asked) {
+        let mut emitted = Vec::new();
+        for event in self.events.iter().filter(applies) {
             if event.condition.holds(&env)? {
-                told.push(event.told(&env)?);
+                emitted.push(event.instantiate(&env)?);
             }
         }
-        Ok(told)
+        Ok(emitted)
     }
 
     fn env<'a>(
@@ -494,8 +506,8 @@ impl Script {
 }
 
 impl Event {
-    fn told(&self, env: &dyn Environment) -> Result<Told, EvalError> {
-        Ok(Told {
+    fn instantiate(&self, env: &dyn Environment) -> Result<PropertyEvent, EvalError> {
+        Ok(PropertyEvent {
             property: self.property,
             ends: self.ends,
             per: self
@@ -511,32 +523,32 @@ impl Event {
     ///
     /// # Errors
     /// An expression has no value.
-    pub fn of_actor(
+    pub fn eval_for_actor(
         &self,
         process: &str,
         step: &str,
-        answer: &Answer,
-    ) -> Result<Option<Told>, EvalError> {
-        let asked = self.steps.is_empty() || self.steps.iter().any(|name| **name == *step);
-        let result = StepResult::of(answer);
+        action_result: &ActionResult,
+    ) -> Result<Option<PropertyEvent>, EvalError> {
+        let applies = self.steps.is_empty() || self.steps.iter().any(|name| **name == *step);
+        let result = StepResult::new(action_result);
         let env = ActorEnv {
             process,
             step,
             result: &result,
         };
-        if !asked || !self.condition.holds(&env)? {
+        if !applies || !self.condition.holds(&env)? {
             return Ok(None);
         }
-        self.told(&env).map(Some)
+        self.instantiate(&env).map(Some)
     }
 }
 
-impl Next {
-    fn plain(step: &str, session: u8, act: Act) -> Next {
-        Next {
+impl NextAction {
+    fn plain(step: &str, session: u8, action: Action) -> NextAction {
+        NextAction {
             step: step.into(),
             session,
-            act,
+            action,
             cancel: false,
         }
     }
@@ -556,49 +568,51 @@ impl ScriptState {
 
 /// What a step's result looks like to expressions.
 struct StepResult<'a> {
-    reply: Option<&'a Reply>,
+    reply: Option<&'a QueryResult>,
     status: Option<TransactionStatus>,
     error: Option<&'a DbError>,
     cancelled: bool,
 }
 
 impl StepResult<'_> {
-    fn of(answer: &Answer) -> StepResult<'_> {
+    fn new(action_result: &ActionResult) -> StepResult<'_> {
         let mut result = StepResult {
             reply: None,
             status: None,
             error: None,
             cancelled: false,
         };
-        match answer {
-            Answer::Exec(Ok(reply)) => result.reply = Some(reply),
-            Answer::Batch(Ok(batch)) => {
+        match action_result {
+            ActionResult::Exec(Ok(reply)) => result.reply = Some(reply),
+            ActionResult::Batch(Ok(batch)) => {
                 result.reply = batch.replies.last();
                 result.error = batch.error.as_ref();
                 result.status = Some(batch.status);
             }
-            Answer::Exec(Err(error))
-            | Answer::Batch(Err(error))
-            | Answer::Connected(Err(error)) => result.error = Some(error),
-            Answer::Done | Answer::Connected(Ok(())) => {}
-            Answer::Cancelled => result.cancelled = true,
+            ActionResult::Exec(Err(error))
+            | ActionResult::Batch(Err(error))
+            | ActionResult::Connected(Err(error)) => result.error = Some(error),
+            ActionResult::Done | ActionResult::Connected(Ok(())) => {}
+            ActionResult::Cancelled => result.cancelled = true,
         }
         result
     }
 
-    fn lost(&self) -> bool {
+    fn is_connection_lost(&self) -> bool {
         self.error
             .is_some_and(|error| error.class == ErrorClass::ConnectionLost)
     }
 
     /// What the process knows of its session afterwards, by the tags of the replies; an error leaves
     /// a transaction open for a rollback.
-    fn link_after(&self, before: Link, step: &Step) -> Link {
+    fn status_after(&self, before: SessionStatus, step: &Step) -> SessionStatus {
         match (self.status, self.reply.map(|reply| &*reply.tag)) {
-            (Some(TransactionStatus::Idle), _) => Link::Open,
-            (Some(_), _) => Link::InTransaction,
-            (None, Some("BEGIN" | "START TRANSACTION")) => Link::InTransaction,
-            (None, Some("COMMIT" | "ROLLBACK" | "END")) if ends_transaction(step) => Link::Open,
+            (Some(TransactionStatus::Idle), _) => SessionStatus::Open,
+            (Some(_), _) => SessionStatus::InTransaction,
+            (None, Some("BEGIN" | "START TRANSACTION")) => SessionStatus::InTransaction,
+            (None, Some("COMMIT" | "ROLLBACK" | "END")) if ends_transaction(step) => {
+                SessionStatus::Open
+            }
             _ => before,
         }
     }
@@ -632,7 +646,7 @@ impl StepResult<'_> {
 }
 
 /// Whether the rows of a step have a column that somebody reads.
-fn has_column(step: &Step, reply: &Reply, column: &str) -> Result<(), EvalError> {
+fn check_column(step: &Step, reply: &QueryResult, column: &str) -> Result<(), EvalError> {
     // A live server does not name the columns of no rows; but rows that were changed and did not
     // come back never will.
     let returns_nothing = reply.columns.is_empty();
@@ -640,7 +654,8 @@ fn has_column(step: &Step, reply: &Reply, column: &str) -> Result<(), EvalError>
     if unknown || reply.columns.iter().any(|known| *known.name == *column) {
         return Ok(());
     }
-    let (StepAction::Sql(Bound { text, .. }) | StepAction::Batch(text)) = &step.action else {
+    let (StepAction::Sql(BoundStatement { text, .. }) | StepAction::Batch(text)) = &step.action
+    else {
         return Ok(());
     };
     let known: Vec<String> = reply
@@ -674,7 +689,7 @@ fn ends_transaction(step: &Step) -> bool {
 }
 
 /// What an attribute says of a step that was not carried out.
-fn blank(attribute: &Attribute) -> Value {
+fn default_value(attribute: &Attribute) -> Value {
     match attribute {
         Attribute::Rows | Attribute::Affected => Value::Int(0),
         Attribute::Error | Attribute::Class | Attribute::Name => "".into(),
@@ -699,7 +714,7 @@ impl Environment for Env<'_> {
             Name::Now => clock_value((self.now)(), self.dialect),
             Name::Var(slot) => self.state.vars[*slot].clone(),
             Name::Result(slot) => self.state.results[*slot].clone(),
-            Name::Done(attribute) => self.done.map_or(Value::Null, |(step, result)| {
+            Name::CurrentStep(attribute) => self.done.map_or(Value::Null, |(step, result)| {
                 result.attribute(attribute, step)
             }),
         }
@@ -716,7 +731,7 @@ impl Environment for ActorEnv<'_> {
     fn value(&self, name: &Name) -> Value {
         match name {
             Name::Process => self.process.into(),
-            Name::Done(attribute) => self.result.attribute(attribute, self.step),
+            Name::CurrentStep(attribute) => self.result.attribute(attribute, self.step),
             // The compiler of events gives an actor no other names.
             Name::Round | Name::Now | Name::Var(_) | Name::Result(_) => Value::Null,
         }

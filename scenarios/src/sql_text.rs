@@ -4,19 +4,19 @@ use rowlock_model::Dialect;
 
 /// If a quoted text, quoted name, dollar quote or comment begins at byte `at`, the byte after its
 /// end; a token that is not closed ends with the text.
-pub fn opaque_end(sql: &str, at: usize, dialect: Dialect) -> Option<usize> {
+pub fn skip_quoted_or_comment(sql: &str, at: usize, dialect: Dialect) -> Option<usize> {
     let rest = &sql[at..];
     let mysql = matches!(dialect, Dialect::MySql | Dialect::MariaDb);
     let end = |length: usize| Some(at + length);
     match rest.as_bytes().first()? {
         b'\'' => {
-            let escapes = mysql || (dialect == Dialect::Postgres && after_e(sql, at));
+            let escapes = mysql || (dialect == Dialect::Postgres && is_escape_string(sql, at));
             end(quoted_length(rest, b'\'', escapes))
         }
         b'"' => end(quoted_length(rest, b'"', mysql)),
         b'`' if dialect != Dialect::Postgres => end(quoted_length(rest, b'`', false)),
         b'[' if dialect == Dialect::Sqlite => end(rest.find(']').map_or(rest.len(), |i| i + 1)),
-        b'$' if dialect == Dialect::Postgres && !after_word(sql, at) => {
+        b'$' if dialect == Dialect::Postgres && !follows_word(sql, at) => {
             let tag = dollar_tag(rest)?;
             end(rest[tag.len()..]
                 .find(tag)
@@ -42,13 +42,13 @@ pub fn statements(sql: &str, dialect: Dialect) -> Vec<std::ops::Range<usize>> {
     let mut start = None;
     let mut end = 0;
     let mut parentheses = 0usize;
-    let mut body = Body::default();
+    let mut body = ProgramTracker::default();
     let mut at = 0;
     while at < sql.len() {
-        if dialect != Dialect::Postgres && !after_word(sql, at) {
-            body.see(&sql[at..]);
+        if dialect != Dialect::Postgres && !follows_word(sql, at) {
+            body.feed(&sql[at..]);
         }
-        if let Some(after) = opaque_end(sql, at, dialect) {
+        if let Some(after) = skip_quoted_or_comment(sql, at, dialect) {
             if !is_comment(&sql[at..], dialect) {
                 start.get_or_insert(at);
                 end = after;
@@ -64,7 +64,7 @@ pub fn statements(sql: &str, dialect: Dialect) -> Vec<std::ops::Range<usize>> {
         }
         if c == ';' && parentheses == 0 && !body.is_open() {
             found.extend(start.take().map(|start| start..end));
-            body = Body::default();
+            body = ProgramTracker::default();
         } else if !c.is_whitespace() {
             start.get_or_insert(at);
             end = at + c.len_utf8();
@@ -84,7 +84,7 @@ fn word(rest: &str) -> &str {
 /// What is known of the statement at hand: whether it creates a stored program, and how deep the present
 /// place lies in its blocks.
 #[derive(Debug, Default)]
-enum Body {
+enum ProgramTracker {
     #[default]
     Begin,
     Create,
@@ -92,25 +92,27 @@ enum Body {
     Other,
 }
 
-impl Body {
+impl ProgramTracker {
     fn is_open(&self) -> bool {
-        matches!(self, Body::Program(depth) if *depth > 0)
+        matches!(self, ProgramTracker::Program(depth) if *depth > 0)
     }
 
     /// Takes the word at the beginning of `rest`, if there is one.
-    fn see(&mut self, rest: &str) {
+    fn feed(&mut self, rest: &str) {
         let is = |word: &str, words: &[&str]| words.iter().any(|w| w.eq_ignore_ascii_case(word));
         let own = word(rest);
         match self {
             _ if own.is_empty() => {}
-            Body::Begin if is(own, &["CREATE"]) => *self = Body::Create,
-            Body::Begin => *self = Body::Other,
-            Body::Create if is(own, &["PROCEDURE", "FUNCTION", "TRIGGER", "EVENT"]) => {
-                *self = Body::Program(0);
+            ProgramTracker::Begin if is(own, &["CREATE"]) => *self = ProgramTracker::Create,
+            ProgramTracker::Begin => *self = ProgramTracker::Other,
+            ProgramTracker::Create if is(own, &["PROCEDURE", "FUNCTION", "TRIGGER", "EVENT"]) => {
+                *self = ProgramTracker::Program(0);
             }
-            Body::Create if is(own, &["TABLE", "VIEW", "INDEX"]) => *self = Body::Other,
-            Body::Program(depth) if is(own, &["BEGIN", "CASE"]) => *depth += 1,
-            Body::Program(depth) if is(own, &["END"]) => {
+            ProgramTracker::Create if is(own, &["TABLE", "VIEW", "INDEX"]) => {
+                *self = ProgramTracker::Other
+            }
+            ProgramTracker::Program(depth) if is(own, &["BEGIN", "CASE"]) => *depth += 1,
+            ProgramTracker::Program(depth) if is(own, &["END"]) => {
                 // `IF` and loops have their `;` inside of a block as well: they are not counted.
                 match word(rest[own.len()..].trim_start()) {
                     next if is(next, &["IF", "LOOP", "WHILE", "REPEAT"]) => {}
@@ -119,7 +121,7 @@ impl Body {
                     _ => *depth -= 1,
                 }
             }
-            Body::Create | Body::Program(_) | Body::Other => {}
+            ProgramTracker::Create | ProgramTracker::Program(_) | ProgramTracker::Other => {}
         }
     }
 }
@@ -182,13 +184,13 @@ fn quoted_length(rest: &str, quote: u8, escapes: bool) -> usize {
 }
 
 /// Whether the quote at `at` belongs to an escape string: an `E` that is a word of its own.
-fn after_e(sql: &str, at: usize) -> bool {
+fn is_escape_string(sql: &str, at: usize) -> bool {
     let before = &sql[..at];
-    before.ends_with(['e', 'E']) && !after_word(sql, at - 1)
+    before.ends_with(['e', 'E']) && !follows_word(sql, at - 1)
 }
 
 /// Whether the byte at `at` directly follows a word.
-pub(crate) fn after_word(sql: &str, at: usize) -> bool {
+pub(crate) fn follows_word(sql: &str, at: usize) -> bool {
     sql[..at]
         .chars()
         .next_back()
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn semicolons_that_end_nothing() {
+    fn ignores_quoted_and_nested_semicolons() {
         let pg = Dialect::Postgres;
         assert_eq!(split("a ; b;", pg), ["a", "b"]);
         assert_eq!(split("'a;''b;' ; c", pg), ["'a;''b;'", "c"]);

@@ -37,9 +37,9 @@ fn every_scenario_in_the_documentation_is_valid() {
             2,
         ),
     ];
-    for (path, markdown, least) in documents {
+    for (path, markdown, minimum) in documents {
         let examples = fences(markdown, "toml");
-        assert!(examples.len() >= least, "{path}");
+        assert!(examples.len() >= minimum, "{path}");
         for (line, text) in examples {
             let source = Source::new(format!("{path}, block at line {line}"), text);
             if let Err(error) = Scenario::parse(source) {
@@ -65,13 +65,13 @@ fn every_schedule_in_the_documentation_is_valid() {
 
 #[test]
 fn every_scenario_of_the_corpus_is_valid() {
-    let mut folders = vec![std::path::PathBuf::from(env!("CARGO_MANIFEST_DIR"))];
+    let mut directories = vec![std::path::PathBuf::from(env!("CARGO_MANIFEST_DIR"))];
     let mut read = 0;
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).expect("the folder can be read") {
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(directory).expect("the folder can be read") {
             let path = entry.expect("the folder can be read").path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else if path.extension().is_some_and(|e| e == "toml")
                 && path.file_name().is_some_and(|name| name != "Cargo.toml")
             {

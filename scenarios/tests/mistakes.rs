@@ -6,7 +6,7 @@ use rowlock_scenarios::schedule::ScheduleFile;
 use rowlock_scenarios::{Scenario, Source};
 
 /// A scenario that is right; mistakes are made by replacing a part of it.
-const RIGHT: &str = r"title = 'two workers'
+const VALID_SCENARIO: &str = r"title = 'two workers'
 databases = ['postgres', 'mysql']
 setup = '''
 CREATE TABLE job (id INT PRIMARY KEY, owner TEXT);
@@ -46,26 +46,26 @@ outcome = { 'postgres' = ['1 row (1)', 'ok', '1 affected'] }
 ";
 
 /// What is told of the scenario with `old` replaced by `new`.
-fn told(old: &str, new: &str) -> String {
+fn error_message(old: &str, new: &str) -> String {
     assert_eq!(
-        RIGHT.matches(old).count(),
+        VALID_SCENARIO.matches(old).count(),
         1,
         "`{old}` must stand there once"
     );
-    match Scenario::parse(Source::new("x.toml", RIGHT.replace(old, new))) {
+    match Scenario::parse(Source::new("x.toml", VALID_SCENARIO.replace(old, new))) {
         Ok(_) => "nothing".into(),
         Err(error) => error.to_string(),
     }
 }
 
 #[test]
-fn the_scenario_is_right() {
-    let scenario = Scenario::parse(Source::new("x.toml", RIGHT)).expect("it is right");
+fn base_scenario_is_valid() {
+    let scenario = Scenario::parse(Source::new("x.toml", VALID_SCENARIO)).expect("it is right");
     assert_eq!(scenario.cases.len(), 2);
 }
 
 #[test]
-fn mistakes_in_scenarios() {
+fn scenario_errors() {
     let table = [
         // TOML and keys.
         (
@@ -340,21 +340,21 @@ fn mistakes_in_scenarios() {
             "x.toml:37:14: `fine` is not a verdict; write holds, violated: NAME, vacuous, incomplete or unsupported",
         ),
     ];
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for (old, new, expected) in table {
-        let told = told(old, new);
-        if told != expected {
-            wrong.push(format!(
-                "{old:?} -> {new:?}\n  expected {expected:?}\n  told     {told:?}"
+        let message = error_message(old, new);
+        if message != expected {
+            mismatches.push(format!(
+                "{old:?} -> {new:?}\n  expected {expected:?}\n  told     {message:?}"
             ));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 #[test]
-fn several_mistakes_are_told_at_once_in_the_order_of_the_file() {
-    let text = RIGHT
+fn multiple_errors_are_reported_in_file_order() {
+    let text = VALID_SCENARIO
         .replace("count = 2", "counts = 2")
         .replace(":look.id", ":lok.id")
         .replace("'violated: one owner'", "'fine'");
@@ -368,8 +368,8 @@ fn several_mistakes_are_told_at_once_in_the_order_of_the_file() {
 }
 
 #[test]
-fn a_variable_that_nothing_reads_is_a_mistake() {
-    let text = RIGHT.replace("'seen + 1'", "'1'");
+fn unused_variable_is_an_error() {
+    let text = VALID_SCENARIO.replace("'seen + 1'", "'1'");
     let error = Scenario::parse(Source::new("x.toml", text)).expect_err("it is wrong");
     assert_eq!(
         error.to_string(),
@@ -392,7 +392,7 @@ a crash
 ";
 
 #[test]
-fn mistakes_in_schedules() {
+fn schedule_errors() {
     let table = [
         (
             "schedule 1",
@@ -491,37 +491,37 @@ fn mistakes_in_schedules() {
             "x:12:3: this does not belong to the outcome above",
         ),
     ];
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for (old, new, expected) in table {
         assert_eq!(
             SCHEDULE.matches(old).count(),
             1,
             "`{old}` must stand there once"
         );
-        let told = match ScheduleFile::parse(Source::new("x", SCHEDULE.replace(old, new))) {
+        let message = match ScheduleFile::parse(Source::new("x", SCHEDULE.replace(old, new))) {
             Ok(_) => "nothing".into(),
             Err(error) => error.to_string(),
         };
-        if told != expected {
-            wrong.push(format!(
-                "{old:?} -> {new:?}\n  expected {expected:?}\n  told     {told:?}"
+        if message != expected {
+            mismatches.push(format!(
+                "{old:?} -> {new:?}\n  expected {expected:?}\n  told     {message:?}"
             ));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 /// A text with some places overwritten by fragments that mean something in it.
-fn damaged(text: &'static str) -> impl Strategy<Value = String> {
+fn corrupted(text: &'static str) -> impl Strategy<Value = String> {
     let fragment = prop::sample::select(vec![
         "", "'", "\"", "'''", "\n", "[", "]", "{", "}", "=", "é", "\u{2028}", "\\", ":", "::", ".",
         ";", "$$", "$1", "/*", "--", "#", "(", "1", "+", "-", "@", "%", "|", "  | ", ":= '",
         " not ", "is",
     ]);
-    let place = (0..text.len(), 0usize..4, fragment);
-    prop::collection::vec(place, 1..4).prop_map(move |places| {
+    let edit = (0..text.len(), 0usize..4, fragment);
+    prop::collection::vec(edit, 1..4).prop_map(move |edits| {
         let mut text = text.to_owned();
-        for (at, length, fragment) in places {
+        for (at, length, fragment) in edits {
             let boundary = |at: usize| (0..=at).rev().find(|i| text.is_char_boundary(*i));
             let start = boundary(at.min(text.len())).unwrap_or(0);
             let end = boundary((at + length).min(text.len())).unwrap_or(0);
@@ -540,7 +540,7 @@ proptest! {
 
     /// Whatever stands in a file: it is read, or told with places that are in the file.
     #[test]
-    fn damaged_scenarios_are_told(text in damaged(RIGHT)) {
+    fn damaged_scenarios_are_told(text in corrupted(VALID_SCENARIO)) {
         if let Err(error) = Scenario::parse(Source::new("x", text.clone())) {
             prop_assert!(!error.problems.is_empty());
             for problem in &error.problems {
@@ -550,7 +550,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_schedules_are_told(text in damaged(SCHEDULE)) {
+    fn damaged_schedules_are_told(text in corrupted(SCHEDULE)) {
         if let Err(error) = ScheduleFile::parse(Source::new("x", text.clone())) {
             for problem in &error.problems {
                 prop_assert!(text.get(problem.span.clone()).is_some(), "{:?}", problem);
@@ -560,9 +560,9 @@ proptest! {
 }
 
 #[test]
-fn levels_and_texts_of_each_database() {
+fn per_database_levels_and_sql() {
     let databases = "databases = ['postgres', 'mysql']";
-    let with = |line: &str| told(databases, &format!("{databases}\n{line}"));
+    let with = |line: &str| error_message(databases, &format!("{databases}\n{line}"));
     let level =
         "isolation = { postgres = ['serializable'], 'mysql, mariadb' = ['read committed'] }";
     assert!(with(level).contains("`mariadb` is not among the `databases`"));
@@ -573,14 +573,14 @@ fn levels_and_texts_of_each_database() {
     let twice = "isolation = { postgres = ['serializable'], 'postgres, mysql' = ['serializable'] }";
     assert!(with(twice).contains("the levels of postgres stand here twice"));
     let look = "sql = '''\nSELECT id FROM job\nLIMIT 1\n'''";
-    let missing = told(look, "sql = { postgres = 'SELECT id FROM job' }");
+    let missing = error_message(look, "sql = { postgres = 'SELECT id FROM job' }");
     assert!(missing.contains("`sql` has no text for mysql"), "{missing}");
-    let unknown = told(
+    let unknown = error_message(
         look,
         "sql = { postgres = 'SELECT 1', mysql = 'SELECT 1', oracle = 'x' }",
     );
     assert!(unknown.contains("oracle"), "{unknown}");
-    let right = told(
+    let right = error_message(
         look,
         "sql = { postgres = 'SELECT id FROM job', 'mysql, mariadb' = 'SELECT id FROM job LIMIT 1' }",
     );
@@ -588,9 +588,9 @@ fn levels_and_texts_of_each_database() {
 }
 
 #[test]
-fn guarantees_may_be_asked_for_by_group() {
+fn guarantee_groups_expand() {
     let parse = |list: &str| {
-        let text = format!("guarantees = [{list}]\n{RIGHT}");
+        let text = format!("guarantees = [{list}]\n{VALID_SCENARIO}");
         let scenario = Scenario::parse(Source::new("x.toml", text));
         scenario.map(|scenario| scenario.cases[0].guarantees.clone())
     };
@@ -598,10 +598,10 @@ fn guarantees_may_be_asked_for_by_group() {
     let mut expected = rowlock_model::Guarantee::ANOMALIES.to_vec();
     expected.push(rowlock_model::Guarantee::NoLeak);
     assert_eq!(asked, expected);
-    let told = |list: &str| parse(list).expect_err("a mistake").to_string();
-    let twice = told("'anomalies', 'no G0'");
+    let message = |list: &str| parse(list).expect_err("a mistake").to_string();
+    let twice = message("'anomalies', 'no G0'");
     assert!(twice.contains("`no G0` adds nothing"), "{twice}");
     assert!(twice.contains("x.toml:1:28"), "{twice}");
-    let unknown = told("'no g3'");
+    let unknown = message("'no g3'");
     assert!(unknown.contains("`no g3` is no guarantee"), "{unknown}");
 }

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::{Column, DbError, Dialect, Isolation, Reply, Value};
-use rowlock_scenarios::harness::{Answer, Blocked, Completion, Stage, StageError};
+use rowlock_model::{Column, DbError, Dialect, Isolation, QueryResult, Value};
+use rowlock_scenarios::harness::{Blocked, Completion, Harness, HarnessError, StatementResult};
 use rowlock_scenarios::replay::{
-    Conclusion, Replay, ReplayError, Script, StepVerdict, mirror, replay,
+    Conclusion, Replay, ReplayError, ReplaySource, StepVerdict, mirror, replay,
 };
 use rowlock_scenarios::schedule::ScheduleFile;
 use rowlock_scenarios::{Scenario, Source};
@@ -22,13 +22,16 @@ struct Toy {
     /// Grants to the last waiter: a server that takes the other branch.
     last_first: bool,
     /// Adds this to every number that it returns: a server with a mistake.
-    error: i64,
+    offset: i64,
 }
 
 impl Toy {
-    fn answer(&mut self, session: SessionId, result: Result<Reply, DbError>) {
-        let answer = Answer::Exec(result);
-        self.done.push(Completion { session, answer });
+    fn complete(&mut self, session: SessionId, result: Result<QueryResult, DbError>) {
+        let answer = StatementResult::Exec(result);
+        self.done.push(Completion {
+            session,
+            result: answer,
+        });
     }
 
     fn grant(&mut self) {
@@ -38,11 +41,11 @@ impl Toy {
         };
         self.holder = next;
         if let Some(session) = next {
-            self.answer(session, Ok(Reply::tag("LOCK")));
+            self.complete(session, Ok(QueryResult::tag("LOCK")));
         }
     }
 
-    fn leave(&mut self, session: SessionId) {
+    fn release(&mut self, session: SessionId) {
         self.queue.retain(|waiter| *waiter != session);
         if self.holder == Some(session) {
             self.grant();
@@ -50,68 +53,68 @@ impl Toy {
     }
 }
 
-impl Stage for Toy {
+impl Harness for Toy {
     fn dialect(&self) -> Dialect {
         Dialect::Postgres
     }
 
-    fn version(&mut self) -> Result<String, StageError> {
+    fn version(&mut self) -> Result<String, HarnessError> {
         Ok("toy".into())
     }
 
-    fn reset(&mut self, _: &[String]) -> Result<(), StageError> {
+    fn reset(&mut self, _: &[String]) -> Result<(), HarnessError> {
         *self = Toy {
             last_first: self.last_first,
-            error: self.error,
+            offset: self.offset,
             ..Toy::default()
         };
         Ok(())
     }
 
-    fn connect(&mut self, _: &str, _: Option<Isolation>) -> Result<SessionId, StageError> {
+    fn connect(&mut self, _: &str, _: Option<Isolation>) -> Result<SessionId, HarnessError> {
         self.sessions += 1;
         Ok(SessionId(self.sessions as u8 - 1))
     }
 
-    fn send(&mut self, session: SessionId, statement: &Statement) -> Result<(), StageError> {
+    fn send(&mut self, session: SessionId, statement: &Statement) -> Result<(), HarnessError> {
         let words: Vec<&str> = statement.sql.split_whitespace().collect();
         match words[..] {
             ["LOCK"] if self.holder.is_none() => {
                 self.holder = Some(session);
-                self.answer(session, Ok(Reply::tag("LOCK")));
+                self.complete(session, Ok(QueryResult::tag("LOCK")));
             }
             ["LOCK"] => self.queue.push_back(session),
             ["FREE"] => {
-                self.answer(session, Ok(Reply::tag("FREE")));
-                self.leave(session);
+                self.complete(session, Ok(QueryResult::tag("FREE")));
+                self.release(session);
             }
             ["SELECT", n] => {
                 let value = match statement.args.first() {
                     Some(arg) => arg.clone(),
-                    None => Value::Int(n.parse::<i64>().expect("a number") + self.error),
+                    None => Value::Int(n.parse::<i64>().expect("a number") + self.offset),
                 };
                 let column = Column {
                     name: "n".into(),
                     type_name: "int8".into(),
                 };
-                let reply = Reply {
+                let reply = QueryResult {
                     columns: [column].into(),
                     rows: [[value].into()].into(),
                     affected: 1,
-                    ..Reply::tag("SELECT")
+                    ..QueryResult::tag("SELECT")
                 };
-                self.answer(session, Ok(reply));
+                self.complete(session, Ok(reply));
             }
-            _ => self.answer(session, Err(DbError::postgres("42601", "syntax error"))),
+            _ => self.complete(session, Err(DbError::postgres("42601", "syntax error"))),
         }
         Ok(())
     }
 
-    fn settle(&mut self, _: Option<SessionId>) -> Result<Vec<Completion>, StageError> {
+    fn settle(&mut self, _: Option<SessionId>) -> Result<Vec<Completion>, HarnessError> {
         Ok(std::mem::take(&mut self.done))
     }
 
-    fn blocked(&mut self) -> Result<Vec<Blocked>, StageError> {
+    fn blocked(&mut self) -> Result<Vec<Blocked>, HarnessError> {
         let blocked = |session: &SessionId| Blocked {
             session: *session,
             blockers: self.holder.into_iter().collect(),
@@ -120,29 +123,29 @@ impl Stage for Toy {
         Ok(self.queue.iter().map(blocked).collect())
     }
 
-    fn deadlock(&mut self, _: SessionId) -> Result<Vec<Completion>, StageError> {
+    fn deadlock(&mut self, _: SessionId) -> Result<Vec<Completion>, HarnessError> {
         Ok(Vec::new())
     }
 
-    fn plan_victims(&mut self, _: &[SessionId]) -> Result<(), StageError> {
+    fn plan_victims(&mut self, _: &[SessionId]) -> Result<(), HarnessError> {
         Ok(())
     }
 
-    fn drop_client(&mut self, _: SessionId) -> Result<(), StageError> {
+    fn drop_client(&mut self, _: SessionId) -> Result<(), HarnessError> {
         Ok(())
     }
 
-    fn terminate(&mut self, session: SessionId) -> Result<(), StageError> {
-        self.leave(session);
+    fn terminate(&mut self, session: SessionId) -> Result<(), HarnessError> {
+        self.release(session);
         Ok(())
     }
 
-    fn advance(&mut self, _: Duration) -> Result<(), StageError> {
+    fn advance(&mut self, _: Duration) -> Result<(), HarnessError> {
         Ok(())
     }
 
-    fn query(&mut self, _: &str) -> Result<Result<Reply, DbError>, StageError> {
-        Ok(Ok(Reply::default()))
+    fn query(&mut self, _: &str) -> Result<Result<QueryResult, DbError>, HarnessError> {
+        Ok(Ok(QueryResult::default()))
     }
 }
 
@@ -184,7 +187,7 @@ fn scenario(schedule: &str, outcome: &str) -> Scenario {
 fn run(toy: &mut Toy, schedule: &str, outcome: &str) -> Result<Replay, ReplayError> {
     let scenario = scenario(schedule, outcome);
     let case = &scenario.cases[0];
-    replay(toy, Script::Pinned(case, &case.pinned[0]))
+    replay(toy, ReplaySource::Pinned(case, &case.pinned[0]))
 }
 
 fn conclusion(schedule: &str, outcome: &str) -> Conclusion {
@@ -195,40 +198,50 @@ fn conclusion(schedule: &str, outcome: &str) -> Conclusion {
 #[test]
 fn outcomes_bindings_and_waiters() {
     let schedule = "w-1:look w-1:say w-1:lock w-2:lock w-1:work +5s w-1:free";
-    let right = "'1 row (7)', '1 row (7)', 'ok', 'waits (w-1)', 'ok', 'ok', 'ok; w-2:lock ok'";
-    assert_eq!(conclusion(schedule, right), Conclusion::Confirmed);
-    let other_row = right.replacen("(7)", "(8)", 1);
+    let expected_outcomes =
+        "'1 row (7)', '1 row (7)', 'ok', 'waits (w-1)', 'ok', 'ok', 'ok; w-2:lock ok'";
+    assert_eq!(
+        conclusion(schedule, expected_outcomes),
+        Conclusion::Confirmed
+    );
+    let other_row = expected_outcomes.replacen("(7)", "(8)", 1);
     assert_eq!(conclusion(schedule, &other_row), Conclusion::DivergedAt(0));
-    let other_blocker = right.replace("waits (w-1)", "waits (w-3)");
+    let other_blocker = expected_outcomes.replace("waits (w-1)", "waits (w-3)");
     assert_eq!(
         conclusion(schedule, &other_blocker),
         Conclusion::DivergedAt(3)
     );
-    let nobody_goes_on = right.replace("ok; w-2:lock ok", "ok");
+    let no_waiter_resumes = expected_outcomes.replace("ok; w-2:lock ok", "ok");
     assert_eq!(
-        conclusion(schedule, &nobody_goes_on),
+        conclusion(schedule, &no_waiter_resumes),
         Conclusion::DivergedAt(6)
     );
-    let not_compared = right.replace("1 row (7)", "*");
+    let not_compared = expected_outcomes.replace("1 row (7)", "*");
     assert_eq!(conclusion(schedule, &not_compared), Conclusion::Confirmed);
 }
 
 #[test]
-fn a_crash_frees_nothing_until_the_server_notices() {
+fn crash_holds_locks_until_detected() {
     let schedule = "w-1:lock w-2:lock w-1:crash w-1:notice";
-    let right = "'ok', 'waits', 'ok', 'ok; w-2:lock ok'";
-    assert_eq!(conclusion(schedule, right), Conclusion::Confirmed);
+    let expected_outcomes = "'ok', 'waits', 'ok', 'ok; w-2:lock ok'";
+    assert_eq!(
+        conclusion(schedule, expected_outcomes),
+        Conclusion::Confirmed
+    );
 }
 
 #[test]
-fn a_resume_takes_the_answer_that_came_before_it() {
+fn resume_consumes_an_earlier_response() {
     let schedule = "w-1:lock w-2:lock w-1:free w-2:resume";
-    let right = "'ok', 'waits', 'ok', 'ok'";
-    assert_eq!(conclusion(schedule, right), Conclusion::Confirmed);
+    let expected_outcomes = "'ok', 'waits', 'ok', 'ok'";
+    assert_eq!(
+        conclusion(schedule, expected_outcomes),
+        Conclusion::Confirmed
+    );
 }
 
 #[test]
-fn another_waiter_first_is_another_branch() {
+fn different_wakeup_order_is_another_branch() {
     let mut toy = Toy {
         last_first: true,
         ..Toy::default()
@@ -239,7 +252,7 @@ fn another_waiter_first_is_another_branch() {
     assert_eq!(replay.conclusion, Conclusion::DivergedAt(3));
     let expected = StepVerdict::OtherBranch {
         expected: "ok; w-2:lock ok".into(),
-        got: "ok; w-3:lock ok".into(),
+        actual: "ok; w-3:lock ok".into(),
     };
     assert_eq!(replay.steps[3].verdict, expected);
 }
@@ -261,9 +274,9 @@ fn a_busy_session_cannot_send() {
 fn a_mirror_finds_the_first_difference() {
     let scenario = scenario("w-1:lock w-2:look w-3:lock", "'*', '*', '*'");
     let case = &scenario.cases[0];
-    let script = Script::Pinned(case, &case.pinned[0]);
+    let script = ReplaySource::Pinned(case, &case.pinned[0]);
     let mut wrong = Toy {
-        error: 1,
+        offset: 1,
         ..Toy::default()
     };
     let same = mirror(&mut Toy::default(), &mut Toy::default(), script);
@@ -302,12 +315,12 @@ a noticed
 fn conclude(text: &str) -> Conclusion {
     let file = ScheduleFile::parse(Source::new("x", text));
     let file = file.unwrap_or_else(|error| panic!("{error}"));
-    let replay = replay(&mut Toy::default(), Script::File(&file));
+    let replay = replay(&mut Toy::default(), ReplaySource::File(&file));
     replay.expect("the schedule can be run").conclusion
 }
 
 #[test]
-fn schedule_files_run_too_and_the_whole_reply_is_compared() {
+fn schedule_files_compare_the_full_result() {
     assert_eq!(conclude(FILE), Conclusion::Confirmed);
     let wrong = [
         ("waits for a", "waits for b", 1),
@@ -332,7 +345,7 @@ fn schedule_files_run_too_and_the_whole_reply_is_compared() {
 /// A process that is done closes its sessions without an event of its own; what they held is free when
 /// the server has noticed.
 #[test]
-fn a_session_that_its_client_closed_ends_when_the_server_notices() {
+fn closed_session_ends_when_detected() {
     let text = "rowlock schedule 1
 database: postgres
 isolation: read committed

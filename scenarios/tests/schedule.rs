@@ -8,10 +8,10 @@ use proptest::prelude::*;
 use rowlock_model::schedule::{
     Choice, Event, Granularity, Loss, ProcessId, RequestId, Schedule, SessionId, Statement,
 };
-use rowlock_model::server_id::Numbered;
+use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{
-    Column, DbError, Dialect, ErrorClass, Isolation, Notice, Outcome, Reply, Value,
+    Column, DbError, Dialect, ErrorClass, Isolation, Notice, Outcome, QueryResult, Value,
 };
 use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
@@ -85,13 +85,13 @@ fn value() -> impl Strategy<Value = Value> {
     })
 }
 
-fn reply() -> impl Strategy<Value = Reply> {
+fn reply() -> impl Strategy<Value = QueryResult> {
     let columns = vec((text(), text()), 0..3);
     let rows = vec(vec(value(), 0..3), 0..3);
     let notices = vec((text(), text()), 0..2);
     let tag = prop_oneof![text(), Just("UPDATE".into()), Just("SELECT".into())];
     (columns, rows, 0u64..4, tag, notices).prop_map(|(columns, rows, affected, tag, notices)| {
-        Reply {
+        QueryResult {
             columns: columns
                 .into_iter()
                 .map(|(name, type_name)| Column { name, type_name })
@@ -212,7 +212,7 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
         Just(Vec::new()),
         (process("worker-1"), process("worker-2")).prop_map(|(a, b)| vec![a, b]),
     ];
-    let world = (
+    let settings = (
         prop::sample::select(Dialect::ALL.to_vec()),
         prop::sample::select(Isolation::ALL.to_vec()),
         bounds,
@@ -220,8 +220,8 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
         option::of(text()),
         option::of(text()),
     );
-    (world, vec(text(), 4), vec(event(), 0..4)).prop_map(|(world, texts, events)| {
-        let (database, isolation, bounds, processes, setup, check) = world;
+    (settings, vec(text(), 4), vec(event(), 0..4)).prop_map(|(settings, texts, events)| {
+        let (database, isolation, bounds, processes, setup, check) = settings;
         let granularity = match events.len() % 2 {
             0 => Granularity::Statement,
             _ => Granularity::Row,
@@ -242,9 +242,12 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
             processes,
             setup,
             matters: (0..events.len()).step_by(2).collect(),
-            numbers: match events.len() {
+            server_ids: match events.len() {
                 0 => Vec::new(),
-                n => vec![(Numbered::Process, n as i64), (Numbered::Transaction, -7)],
+                n => vec![
+                    (ServerIdKind::Process, n as i64),
+                    (ServerIdKind::Transaction, -7),
+                ],
             },
             schedule: Schedule { events },
         }

@@ -1,9 +1,9 @@
 //! Processes of steps: what they do next, what they remember, what they tell properties.
 
 use rowlock_model::schedule::Statement;
-use rowlock_model::{Column, DbError, Dialect, Reply, Value};
-use rowlock_scenarios::monitor::{EventMonitor, Remark};
-use rowlock_scenarios::script::{Act, Answer, Script, ScriptState, Told};
+use rowlock_model::{Column, DbError, Dialect, QueryResult, Value};
+use rowlock_scenarios::monitor::{EventMonitor, MonitorResult};
+use rowlock_scenarios::script::{Action, ActionResult, PropertyEvent, Script, ScriptState};
 use rowlock_scenarios::{Case, Scenario, Source};
 
 fn case(rest: &str) -> Case {
@@ -14,74 +14,74 @@ fn case(rest: &str) -> Case {
 }
 
 fn script(case: &Case) -> Script {
-    Script::of(&case.processes[0], Dialect::Postgres).expect("it has steps")
+    Script::for_process(&case.processes[0], Dialect::Postgres).expect("it has steps")
 }
 
 /// A process at work, with a clock that it must not read unless it says so.
-struct Play {
+struct Driver {
     script: Script,
     state: ScriptState,
     clock: Option<i64>,
 }
 
-impl Play {
-    fn of(case: &Case) -> Play {
+impl Driver {
+    fn new(case: &Case) -> Driver {
         let script = script(case);
         let state = script.start();
-        Play {
+        Driver {
             script,
             state,
             clock: None,
         }
     }
 
-    fn next(&mut self) -> (String, Act) {
+    fn next(&mut self) -> (String, Action) {
         let clock = self.clock;
         let now = || clock.expect("nothing here reads the clock");
         let next = self.script.next(&mut self.state, &now);
         let next = next.expect("every expression has a value");
-        (next.step.to_string(), next.act)
+        (next.step.to_string(), next.action)
     }
 
-    fn sends(&mut self) -> (String, String, Vec<Value>) {
+    fn expect_send(&mut self) -> (String, String, Vec<Value>) {
         match self.next() {
-            (step, Act::Send(Statement { sql, args, .. })) => (step, sql.to_string(), args),
+            (step, Action::Send(Statement { sql, args, .. })) => (step, sql.to_string(), args),
             other => panic!("{other:?} sends nothing"),
         }
     }
 
-    fn done(&mut self, answer: Answer) -> Vec<Told> {
-        let told = self.script.done(&mut self.state, &answer, &|| 0);
-        told.expect("every expression has a value")
+    fn done(&mut self, result: ActionResult) -> Vec<PropertyEvent> {
+        let events = self.script.complete(&mut self.state, &result, &|| 0);
+        events.expect("every expression has a value")
     }
 }
 
-fn affected(n: u64) -> Answer {
-    Answer::Exec(Ok(Reply {
+fn affected(n: u64) -> ActionResult {
+    ActionResult::Exec(Ok(QueryResult {
         affected: n,
-        ..Reply::tag("UPDATE")
+        ..QueryResult::tag("UPDATE")
     }))
 }
 
-fn tag(tag: &str) -> Answer {
-    Answer::Exec(Ok(Reply::tag(tag)))
+fn tag(tag: &str) -> ActionResult {
+    ActionResult::Exec(Ok(QueryResult::tag(tag)))
 }
 
-fn row(name: &str, value: impl Into<Value>) -> Answer {
+fn row(name: &str, value: impl Into<Value>) -> ActionResult {
     let column = Column {
         name: name.into(),
         type_name: "text".into(),
     };
-    Answer::Exec(Ok(Reply {
+    ActionResult::Exec(Ok(QueryResult {
         columns: [column].into(),
         rows: [[value.into()].into()].into(),
         affected: 1,
-        ..Reply::tag("SELECT")
+        ..QueryResult::tag("SELECT")
     }))
 }
 
-fn error(code: &str) -> Answer {
-    Answer::Exec(Err(DbError::postgres(code, "no")))
+fn error(code: &str) -> ActionResult {
+    ActionResult::Exec(Err(DbError::postgres(code, "no")))
 }
 
 const CLAIM: &str = r"
@@ -111,77 +111,77 @@ at_most = 1
 ";
 
 #[test]
-fn bindings_conditions_and_the_end() {
-    let mut play = Play::of(&case(CLAIM));
-    assert_eq!(play.sends().0, "step1");
-    play.done(tag("BEGIN"));
-    assert_eq!(play.sends().0, "look");
-    play.done(row("id", 7));
-    let (step, sql, args) = play.sends();
+fn runs_bindings_and_conditions_to_completion() {
+    let mut driver = Driver::new(&case(CLAIM));
+    assert_eq!(driver.expect_send().0, "step1");
+    driver.done(tag("BEGIN"));
+    assert_eq!(driver.expect_send().0, "look");
+    driver.done(row("id", 7));
+    let (step, sql, args) = driver.expect_send();
     assert_eq!(step, "take");
     assert_eq!(sql, "UPDATE job SET owner = $1, tries = $2 WHERE id = $3");
     assert_eq!(args, ["w".into(), Value::Int(1), Value::Int(7)]);
-    let told = play.done(affected(1));
-    assert_eq!(told.len(), 1);
-    assert_eq!(told[0].per, Some(Value::Int(7)));
-    assert_eq!(play.sends().0, "commit");
-    play.done(tag("COMMIT"));
-    assert_eq!(play.next().1, Act::End);
-    assert!(play.state.has_ended());
+    let events = driver.done(affected(1));
+    assert_eq!(events.len(), 1);
+    assert_eq!(events[0].per, Some(Value::Int(7)));
+    assert_eq!(driver.expect_send().0, "commit");
+    driver.done(tag("COMMIT"));
+    assert_eq!(driver.next().1, Action::End);
+    assert!(driver.state.has_ended());
 }
 
 #[test]
-fn a_step_whose_condition_fails_is_left_out() {
-    let mut play = Play::of(&case(CLAIM));
-    play.next();
-    play.done(tag("BEGIN"));
-    play.next();
-    play.done(tag("SELECT"));
-    assert_eq!(play.sends().0, "commit");
+fn step_with_false_condition_is_skipped() {
+    let mut driver = Driver::new(&case(CLAIM));
+    driver.next();
+    driver.done(tag("BEGIN"));
+    driver.next();
+    driver.done(tag("SELECT"));
+    assert_eq!(driver.expect_send().0, "commit");
 }
 
 #[test]
-fn a_retry_rolls_back_forgets_results_keeps_variables_and_is_a_round() {
-    let mut play = Play::of(&case(CLAIM));
+fn retry_rolls_back_keeps_variables_and_counts_as_a_round() {
+    let mut driver = Driver::new(&case(CLAIM));
     for round in 1..=2 {
-        assert_eq!(play.sends().0, "step1");
-        play.done(tag("BEGIN"));
-        play.next();
-        play.done(row("id", 7));
-        assert_eq!(play.sends().2[1], Value::Int(round));
-        play.done(error("40001"));
+        assert_eq!(driver.expect_send().0, "step1");
+        driver.done(tag("BEGIN"));
+        driver.next();
+        driver.done(row("id", 7));
+        assert_eq!(driver.expect_send().2[1], Value::Int(round));
+        driver.done(error("40001"));
         if round == 1 {
-            let (step, sql, _) = play.sends();
+            let (step, sql, _) = driver.expect_send();
             assert_eq!((&*step, &*sql), ("rollback", "ROLLBACK"));
-            play.done(tag("ROLLBACK"));
+            driver.done(tag("ROLLBACK"));
         }
     }
     // The bound on rounds is used up.
-    assert_eq!(play.next().1, Act::Stop);
+    assert_eq!(driver.next().1, Action::Stop);
 }
 
 #[test]
 fn other_errors_stop_the_process() {
-    let mut play = Play::of(&case(CLAIM));
-    play.next();
-    play.done(error("42601"));
-    assert_eq!(play.next().1, Act::Stop);
+    let mut driver = Driver::new(&case(CLAIM));
+    driver.next();
+    driver.done(error("42601"));
+    assert_eq!(driver.next().1, Action::Stop);
 }
 
 /// What nobody will read again is not remembered, so that runs that differ in it only are equal.
 #[test]
-fn states_that_the_process_cannot_tell_apart_are_equal() {
+fn indistinguishable_states_are_equal() {
     let case = case(CLAIM);
     let after = |id: i32, n: u64| {
-        let mut play = Play::of(&case);
-        play.next();
-        play.done(tag("BEGIN"));
-        play.next();
-        play.done(row("id", id));
-        let between = play.state.clone();
-        play.next();
-        play.done(affected(n));
-        (between, play.state)
+        let mut driver = Driver::new(&case);
+        driver.next();
+        driver.done(tag("BEGIN"));
+        driver.next();
+        driver.done(row("id", id));
+        let between = driver.state.clone();
+        driver.next();
+        driver.done(affected(n));
+        (between, driver.state)
     };
     let (one, two) = (after(1, 1), after(2, 0));
     assert_ne!(one.0, two.0);
@@ -190,7 +190,7 @@ fn states_that_the_process_cannot_tell_apart_are_equal() {
 
 #[test]
 fn a_lost_connection_is_opened_again_before_its_next_use() {
-    let mut play = Play::of(&case(
+    let mut driver = Driver::new(&case(
         r"
 bounds = { rounds = 2 }
 [[process]]
@@ -198,16 +198,16 @@ name = 'w'
 step = [{ sql = '''SELECT 1''', retry = ['connection-lost'] }]
 ",
     ));
-    play.next();
-    play.done(Answer::Exec(Err(DbError::connection_lost("gone"))));
-    assert_eq!(play.next().1, Act::Connect);
-    play.done(Answer::Connected(Ok(())));
-    assert_eq!(play.sends().1, "SELECT 1");
+    driver.next();
+    driver.done(ActionResult::Exec(Err(DbError::connection_lost("gone"))));
+    assert_eq!(driver.next().1, Action::Connect);
+    driver.done(ActionResult::Connected(Ok(())));
+    assert_eq!(driver.expect_send().1, "SELECT 1");
 }
 
 #[test]
-fn only_a_whole_rollback_ends_the_transaction() {
-    let mut play = Play::of(&case(
+fn rollback_to_savepoint_keeps_the_transaction_open() {
+    let mut driver = Driver::new(&case(
         r"
 bounds = { rounds = 2 }
 [[process]]
@@ -219,17 +219,17 @@ step = [
 ]
 ",
     ));
-    play.next();
-    play.done(tag("BEGIN"));
-    play.next();
-    play.done(tag("ROLLBACK"));
-    play.next();
-    play.done(error("XX000"));
-    assert_eq!(play.sends().0, "rollback");
+    driver.next();
+    driver.done(tag("BEGIN"));
+    driver.next();
+    driver.done(tag("ROLLBACK"));
+    driver.next();
+    driver.done(error("XX000"));
+    assert_eq!(driver.expect_send().0, "rollback");
 }
 
 #[test]
-fn the_client_stops_waiting_as_often_as_the_bounds_say() {
+fn cancellations_are_bounded() {
     let case = case(
         r"
 bounds = { cancels = 1 }
@@ -246,7 +246,7 @@ step = [
     let now = || 0;
     assert!(script.next(&mut state, &now).expect("a value").cancel);
     script
-        .done(&mut state, &Answer::Cancelled, &now)
+        .complete(&mut state, &ActionResult::Cancelled, &now)
         .expect("a value");
     let next = script.next(&mut state, &now).expect("a value");
     assert_eq!((&*next.step, next.cancel), ("again", false));
@@ -254,7 +254,7 @@ step = [
 
 #[test]
 fn rounds_repeat_until_the_condition_holds() {
-    let mut play = Play::of(&case(
+    let mut driver = Driver::new(&case(
         r"
 [[process]]
 name = 'w'
@@ -264,34 +264,34 @@ step = [{ name = 'poll', sql = '''SELECT 1''' }]
 ",
     ));
     for n in [1, 3] {
-        let before = play.state.clone();
-        assert_eq!(play.sends().0, "poll");
-        play.done(row("n", n));
-        play.next();
+        let before = driver.state.clone();
+        assert_eq!(driver.expect_send().0, "poll");
+        driver.done(row("n", n));
+        driver.next();
         // Without a bound, and with nobody who reads it, the round is not counted.
-        assert_eq!(play.state, before);
+        assert_eq!(driver.state, before);
     }
-    play.done(row("n", 2));
-    assert_eq!(play.next().1, Act::End);
+    driver.done(row("n", 2));
+    assert_eq!(driver.next().1, Action::End);
 }
 
 #[test]
-fn the_clock_is_read_only_where_it_is_named() {
-    let mut play = Play::of(&case(
+fn clock_is_read_only_when_referenced() {
+    let mut driver = Driver::new(&case(
         r"
 [[process]]
 name = 'w'
 step = [{ sql = '''SELECT 1''' }, { sql = '''SELECT :now''' }]
 ",
     ));
-    play.next();
-    play.done(row("n", 1));
-    play.clock = Some(5);
-    assert_eq!(play.sends().2, [Value::TimestampTz(5)]);
+    driver.next();
+    driver.done(row("n", 1));
+    driver.clock = Some(5);
+    assert_eq!(driver.expect_send().2, [Value::TimestampTz(5)]);
 }
 
 #[test]
-fn operands_that_do_not_go_together_are_told_with_their_place() {
+fn incompatible_operands_are_an_error() {
     let case = case(
         r"
 [[process]]
@@ -302,7 +302,7 @@ step = [{ name = 'a', sql = '''SELECT 1''' }, { when = 'a.x > 3', sql = '''SELEC
     let script = script(&case);
     let mut state = script.start();
     script
-        .done(&mut state, &row("x", "text"), &|| 0)
+        .complete(&mut state, &row("x", "text"), &|| 0)
         .expect("a value");
     let error = script
         .next(&mut state, &|| 0)
@@ -311,7 +311,7 @@ step = [{ name = 'a', sql = '''SELECT 1''' }, { when = 'a.x > 3', sql = '''SELEC
 }
 
 #[test]
-fn a_column_that_a_step_does_not_return_is_no_null() {
+fn missing_column_is_an_error() {
     let case = case(
         r"
 [[process]]
@@ -323,29 +323,29 @@ step = [
 ",
     );
     let script = script(&case);
-    let wrong = |answer: &Answer| {
-        let done = script.done(&mut script.start(), answer, &|| 0);
+    let wrong = |result: &ActionResult| {
+        let done = script.complete(&mut script.start(), result, &|| 0);
         done.expect_err("there is no such column").message
     };
     assert_eq!(
         wrong(&row("id", 1)),
         "`a.idd` is read, but the step returns only `id`"
     );
-    let changed = Answer::Exec(Ok(Reply {
+    let changed = ActionResult::Exec(Ok(QueryResult {
         affected: 1,
-        ..Reply::tag("UPDATE")
+        ..QueryResult::tag("UPDATE")
     }));
     assert_eq!(
         wrong(&changed),
         "`a.idd` is read, but the step returns nothing: it has no RETURNING"
     );
     let mut state = script.start();
-    let failed = script.done(&mut state, &error("40001"), &|| 0);
+    let failed = script.complete(&mut state, &error("40001"), &|| 0);
     assert_eq!(failed, Ok(Vec::new()), "an error returns nothing");
 }
 
-fn told(per: Option<Value>, ends: bool) -> Told {
-    Told {
+fn property_event(per: Option<Value>, ends: bool) -> PropertyEvent {
+    PropertyEvent {
         property: 0,
         ends,
         per,
@@ -354,27 +354,35 @@ fn told(per: Option<Value>, ends: bool) -> Told {
 }
 
 #[test]
-fn monitors_count_each_value_for_itself_and_stop_where_it_makes_no_difference() {
-    let monitors = EventMonitor::of(&case(CLAIM));
+fn monitors_count_per_value_and_saturate() {
+    let monitors = EventMonitor::for_case(&case(CLAIM));
     let monitor = &monitors[0];
     let mut state = monitor.start();
-    let see = |state: &mut _, n: i64| monitor.see(state, 0, &told(Some(n.into()), false), None);
-    assert_eq!(see(&mut state, 7), Remark::Fine);
-    assert_eq!(see(&mut state, 8), Remark::Fine);
+    let observe = |state: &mut _, n: i64| {
+        monitor.observe(state, 0, &property_event(Some(n.into()), false), None)
+    };
+    assert_eq!(observe(&mut state, 7), MonitorResult::Ok);
+    assert_eq!(observe(&mut state, 8), MonitorResult::Ok);
     let twice = "happened twice for `7`, at most once expected";
-    assert_eq!(see(&mut state, 7), Remark::Violated(twice.into()));
+    assert_eq!(
+        observe(&mut state, 7),
+        MonitorResult::Violated(twice.into())
+    );
     let before = state.clone();
-    assert_eq!(see(&mut state, 7), Remark::Violated(twice.into()));
+    assert_eq!(
+        observe(&mut state, 7),
+        MonitorResult::Violated(twice.into())
+    );
     assert_eq!(state, before);
     // The order in which the values came is not remembered.
     let mut other = monitor.start();
     for n in [8, 7, 7] {
-        see(&mut other, n);
+        observe(&mut other, n);
     }
     assert_eq!(state, other);
 }
 
-const INSIDE: &str = r"
+const CRITICAL_SECTION: &str = r"
 [[process]]
 name = 'w'
 count = 3
@@ -394,48 +402,66 @@ event = 'free.ran'
 ";
 
 #[test]
-fn monitors_know_who_is_inside() {
-    let monitors = EventMonitor::of(&case(INSIDE));
+fn monitors_track_the_critical_section() {
+    let monitors = EventMonitor::for_case(&case(CRITICAL_SECTION));
     let monitor = &monitors[0];
-    let (enter, leave) = (told(None, false), told(None, true));
+    let (enter, leave) = (property_event(None, false), property_event(None, true));
     let mut state = monitor.start();
-    assert_eq!(monitor.see(&mut state, 0, &enter, None), Remark::Fine);
-    assert_eq!(monitor.see(&mut state, 0, &enter, None), Remark::Fine);
-    assert_eq!(monitor.see(&mut state, 0, &leave, None), Remark::Fine);
-    assert_eq!(monitor.see(&mut state, 1, &enter, None), Remark::Fine);
+    assert_eq!(
+        monitor.observe(&mut state, 0, &enter, None),
+        MonitorResult::Ok
+    );
+    assert_eq!(
+        monitor.observe(&mut state, 0, &enter, None),
+        MonitorResult::Ok
+    );
+    assert_eq!(
+        monitor.observe(&mut state, 0, &leave, None),
+        MonitorResult::Ok
+    );
+    assert_eq!(
+        monitor.observe(&mut state, 1, &enter, None),
+        MonitorResult::Ok
+    );
     let both = "w-2 and w-3 are inside at once, at most 1 may be";
     assert_eq!(
-        monitor.see(&mut state.clone(), 2, &enter, None),
-        Remark::Violated(both.into())
+        monitor.observe(&mut state.clone(), 2, &enter, None),
+        MonitorResult::Violated(both.into())
     );
     // A crash ends it as well.
-    monitor.gone(&mut state, 1);
-    assert_eq!(monitor.see(&mut state, 2, &enter, None), Remark::Fine);
+    monitor.leave(&mut state, 1);
+    assert_eq!(
+        monitor.observe(&mut state, 2, &enter, None),
+        MonitorResult::Ok
+    );
 }
 
 #[test]
-fn monitors_ask_at_the_end_and_once_in_an_exploration() {
-    let monitors = EventMonitor::of(&case(INSIDE));
+fn monitors_check_at_end_and_sometimes() {
+    let monitors = EventMonitor::for_case(&case(CRITICAL_SECTION));
     let (end, once) = (&monitors[2], &monitors[1]);
     assert_eq!((&**end.name(), &**once.name()), ("some lock", "freed"));
     let mut state = end.start();
-    let lock = Told {
+    let lock = PropertyEvent {
         property: end.property(),
-        ..told(None, false)
+        ..property_event(None, false)
     };
     let never = "never happened, at least 2 times expected";
-    assert_eq!(end.at_end(&state), Remark::Violated(never.into()));
-    end.see(&mut state, 0, &lock, None);
+    assert_eq!(end.at_end(&state), MonitorResult::Violated(never.into()));
+    end.observe(&mut state, 0, &lock, None);
     let few = "happened once, at least 2 times expected";
-    assert_eq!(end.at_end(&state), Remark::Violated(few.into()));
-    end.see(&mut state, 1, &lock, None);
-    assert_eq!(end.at_end(&state), Remark::Fine);
-    let freed = Told {
+    assert_eq!(end.at_end(&state), MonitorResult::Violated(few.into()));
+    end.observe(&mut state, 1, &lock, None);
+    assert_eq!(end.at_end(&state), MonitorResult::Ok);
+    let freed = PropertyEvent {
         property: once.property(),
-        ..told(None, false)
+        ..property_event(None, false)
     };
     let mut state = once.start();
-    assert_eq!(once.see(&mut state, 0, &freed, None), Remark::Happened);
+    assert_eq!(
+        once.observe(&mut state, 0, &freed, None),
+        MonitorResult::Happened
+    );
 }
 
 #[test]
@@ -451,24 +477,27 @@ event = 'take.ran'
 sql = '''SELECT 1 FROM job WHERE id = :take.id AND owner <> :process'''
 ",
     );
-    let monitors = EventMonitor::of(&case);
+    let monitors = EventMonitor::for_case(&case);
     let query = "SELECT 1 FROM job WHERE id = $1 AND owner <> $2";
     assert_eq!(monitors[0].query(), Some(query));
-    let mut play = Play::of(&case);
-    play.next();
-    let told = play.done(row("id", 7));
-    assert_eq!(told[0].args, [Value::Int(7), "w".into()]);
+    let mut driver = Driver::new(&case);
+    driver.next();
+    let events = driver.done(row("id", 7));
+    assert_eq!(events[0].args, [Value::Int(7), "w".into()]);
     let mut state = monitors[0].start();
     assert_eq!(
-        monitors[0].see(&mut state, 0, &told[0], Some(&[])),
-        Remark::Fine
+        monitors[0].observe(&mut state, 0, &events[0], Some(&[])),
+        MonitorResult::Ok
     );
     let rows = [[Value::Int(1)].into()];
     let wrong = "w: the query returned (1)";
     assert_eq!(
-        monitors[0].see(&mut state, 0, &told[0], Some(&rows)),
-        Remark::Violated(wrong.into())
+        monitors[0].observe(&mut state, 0, &events[0], Some(&rows)),
+        MonitorResult::Violated(wrong.into())
     );
-    let values = told[0].values();
-    assert_eq!(Told::from_values(&values).as_ref(), Some(&told[0]));
+    let values = events[0].values();
+    assert_eq!(
+        PropertyEvent::from_values(&values).as_ref(),
+        Some(&events[0])
+    );
 }

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use rowlock_engine::database::{BoxedEngine, Engine};
 use rowlock_model::schedule::{Granularity, SessionId, Statement};
-use rowlock_model::server_id::Numbered;
-use rowlock_model::{DbError, Dialect, Isolation, Reply};
+use rowlock_model::server_id::ServerIdKind;
+use rowlock_model::{DbError, Dialect, Isolation, QueryResult};
 use rowlock_scenarios::harness::{
-    Answer, Blocked, Completion, Decision, PausePlan, Paused, Stage, StageError,
+    Blocked, Completion, Decision, Harness, HarnessError, PausePlan, Paused, StatementResult,
 };
 
-use rowlock_engine::database::{self, Internal, Progress, Request};
+use rowlock_engine::database::{self, Progress, Request, ServerEvent};
 
 /// A session on the stage.
 #[derive(Clone, Debug)]
-struct Seat {
+struct SessionSlot {
     /// Its number in the database; set-up and queries take numbers as well.
     id: SessionId,
     /// A statement of it waits for an answer.
@@ -26,16 +26,16 @@ struct Seat {
 ///
 /// Where a server leaves open which of several sessions goes on first, [`Stage::settle`] takes the
 /// one that has waited longest.
-pub struct SimStage {
+pub struct SimHarness {
     fresh: Box<dyn FnMut() -> BoxedEngine>,
     db: BoxedEngine,
     version: String,
-    seats: Vec<Seat>,
+    sessions: Vec<SessionSlot>,
     /// Sessions that wait, longest first.
     waiting: Vec<SessionId>,
     completions: Vec<Completion>,
     /// Ways to take where the order is open.
-    ways: Vec<u16>,
+    planned_choices: Vec<u16>,
     decisions: Vec<Decision>,
     /// Sessions whose deadlock check may be the one that fires.
     victims: Vec<SessionId>,
@@ -43,46 +43,46 @@ pub struct SimStage {
     held: Vec<SessionId>,
 }
 
-impl fmt::Debug for SimStage {
+impl fmt::Debug for SimHarness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SimStage")
             .field("db", &self.db)
-            .field("seats", &self.seats)
+            .field("seats", &self.sessions)
             .finish_non_exhaustive()
     }
 }
 
-fn failure(message: impl Into<String>) -> StageError {
-    StageError {
+fn failure(message: impl Into<String>) -> HarnessError {
+    HarnessError {
         message: message.into(),
     }
 }
 
-fn answer(answer: database::Answer) -> Answer {
-    match answer {
-        database::Answer::Exec(result) => Answer::Exec(result),
-        database::Answer::Batch(result) => Answer::Batch(result),
+fn convert_response(response: database::Response) -> StatementResult {
+    match response {
+        database::Response::Exec(result) => StatementResult::Exec(result),
+        database::Response::Batch(result) => StatementResult::Batch(result),
     }
 }
 
-impl SimStage {
+impl SimHarness {
     /// A stage whose databases, one for each [`Stage::reset`], come from `fresh`. The version is
     /// for reports: `simulated PostgreSQL 15`.
     pub fn new<D: Engine>(
         version: impl Into<String>,
         mut create: impl FnMut() -> D + 'static,
-    ) -> SimStage {
+    ) -> SimHarness {
         let mut fresh = move || -> BoxedEngine { Box::new(create()) };
         let mut db = fresh();
-        db.keep_views();
-        SimStage {
+        db.enable_system_views();
+        SimHarness {
             db,
             fresh: Box::new(fresh),
             version: version.into(),
-            seats: Vec::new(),
+            sessions: Vec::new(),
             waiting: Vec::new(),
             completions: Vec::new(),
-            ways: Vec::new(),
+            planned_choices: Vec::new(),
             decisions: Vec::new(),
             victims: Vec::new(),
             held: Vec::new(),
@@ -94,38 +94,38 @@ impl SimStage {
         &mut self.db
     }
 
-    fn seat(&self, session: SessionId) -> Result<&Seat, StageError> {
-        self.seats
+    fn slot(&self, session: SessionId) -> Result<&SessionSlot, HarnessError> {
+        self.sessions
             .get(usize::from(session.0))
             .ok_or_else(|| failure(format!("there is no session {}", session.0)))
     }
 
     /// The number on the stage of a session of the database.
-    fn here(&self, id: SessionId) -> Option<SessionId> {
-        let at = self.seats.iter().position(|seat| seat.id == id)?;
+    fn harness_id(&self, id: SessionId) -> Option<SessionId> {
+        let at = self.sessions.iter().position(|slot| slot.id == id)?;
         Some(SessionId(at as u8))
     }
 
-    fn take(&mut self, session: SessionId, progress: Progress) {
-        let seat = &mut self.seats[usize::from(session.0)];
+    fn handle_progress(&mut self, session: SessionId, progress: Progress) {
+        let slot = &mut self.sessions[usize::from(session.0)];
         match progress {
             // It goes on when a schedule says so.
-            Progress::Pauses => {
-                seat.running = true;
+            Progress::Paused => {
+                slot.running = true;
                 self.waiting.retain(|other| *other != session);
             }
-            Progress::Waits => {
-                seat.running = true;
+            Progress::Blocked => {
+                slot.running = true;
                 if !self.waiting.contains(&session) {
                     self.waiting.push(session);
                 }
             }
             Progress::Done(done) => {
                 // A timer may end an idle session: nobody hears of that.
-                if std::mem::take(&mut seat.running) {
+                if std::mem::take(&mut slot.running) {
                     self.completions.push(Completion {
                         session,
-                        answer: answer(done),
+                        result: convert_response(done),
                     });
                 }
                 self.waiting.retain(|other| *other != session);
@@ -134,66 +134,78 @@ impl SimStage {
     }
 
     /// What the server does by itself now, for sessions of the stage.
-    fn pending(&self) -> Vec<(SessionId, Internal)> {
-        let mut internals = Vec::new();
-        self.db.pending(&mut internals);
-        let of = |internal: &Internal| match internal {
-            Internal::Resume(s)
-            | Internal::Continue(s)
-            | Internal::Route(s, _)
-            | Internal::Deadlock(s)
-            | Internal::Expire(s) => *s,
+    fn pending(&self) -> Vec<(SessionId, ServerEvent)> {
+        let mut events = Vec::new();
+        self.db.pending(&mut events);
+        let count = |internal: &ServerEvent| match internal {
+            ServerEvent::Resume(s)
+            | ServerEvent::Continue(s)
+            | ServerEvent::Route(s, _)
+            | ServerEvent::Deadlock(s)
+            | ServerEvent::Expire(s) => *s,
         };
-        internals
+        events
             .into_iter()
-            .filter_map(|internal| Some((self.here(of(&internal))?, internal)))
+            .filter_map(|internal| Some((self.harness_id(count(&internal))?, internal)))
             .collect()
     }
 
     /// What happens next: a timer that is due, else a session that goes on. Of several the order is
     /// open: by itself the stage takes `first`, else who waited longest.
-    fn next(&mut self, first: Option<SessionId>) -> Option<(SessionId, Internal)> {
-        let place = |session: SessionId| self.waiting.iter().position(|other| *other == session);
+    fn next_event(&mut self, first: Option<SessionId>) -> Option<(SessionId, ServerEvent)> {
+        let position = |session: SessionId| self.waiting.iter().position(|other| *other == session);
         let mut pending = self.pending();
         pending.retain(|(session, internal)| match internal {
-            Internal::Deadlock(_) | Internal::Continue(_) | Internal::Route(..) => false,
-            Internal::Resume(_) => !self.held.contains(session),
-            Internal::Expire(_) => true,
+            ServerEvent::Deadlock(_) | ServerEvent::Continue(_) | ServerEvent::Route(..) => false,
+            ServerEvent::Resume(_) => !self.held.contains(session),
+            ServerEvent::Expire(_) => true,
         });
         pending.sort_by_key(|(session, internal)| {
-            let timer = matches!(internal, Internal::Expire(_));
-            (!timer, Some(*session) != first, place(*session), *session)
+            let timer = matches!(internal, ServerEvent::Expire(_));
+            (
+                !timer,
+                Some(*session) != first,
+                position(*session),
+                *session,
+            )
         });
         match pending.first()? {
-            timer @ (_, Internal::Expire(_)) => Some(*timer),
-            _ => Some(pending[self.take_way(pending.len())]),
+            timer @ (_, ServerEvent::Expire(_)) => Some(*timer),
+            _ => Some(pending[self.choose_alternative(pending.len())]),
         }
     }
 
     /// Decides between so many ways.
-    fn take_way(&mut self, of: usize) -> usize {
-        if of < 2 {
+    fn choose_alternative(&mut self, count: usize) -> usize {
+        if count < 2 {
             return 0;
         }
-        let way = self.ways.get(self.decisions.len()).copied().unwrap_or(0);
-        let of = of as u16;
-        let taken = way.min(of - 1);
-        self.decisions.push(Decision { taken, of });
+        let choice = self
+            .planned_choices
+            .get(self.decisions.len())
+            .copied()
+            .unwrap_or(0);
+        let count = count as u16;
+        let taken = choice.min(count - 1);
+        self.decisions.push(Decision {
+            taken,
+            alternatives: count,
+        });
         usize::from(taken)
     }
 
     /// Runs a query in a session of its own and leaves no trace of it.
-    fn look(&mut self, sql: &str) -> Result<Reply, DbError> {
+    fn run_query(&mut self, sql: &str) -> Result<QueryResult, DbError> {
         let mark = self.db.mark();
         let statement = self.db.prepare(sql);
         let session = self.db.connect(None);
         let request = Request::Exec(statement, [].into());
         let result = match self.db.submit(session, &request) {
-            Progress::Done(database::Answer::Exec(result)) => result,
-            Progress::Done(database::Answer::Batch(_)) => {
+            Progress::Done(database::Response::Exec(result)) => result,
+            Progress::Done(database::Response::Batch(_)) => {
                 unreachable!("a statement was answered as a script")
             }
-            Progress::Waits | Progress::Pauses => {
+            Progress::Blocked | Progress::Paused => {
                 Err(DbError::unsupported("an observer that waits", None))
             }
         };
@@ -202,19 +214,19 @@ impl SimStage {
     }
 }
 
-impl Stage for SimStage {
+impl Harness for SimHarness {
     fn dialect(&self) -> Dialect {
         self.db.dialect()
     }
 
-    fn version(&mut self) -> Result<String, StageError> {
+    fn version(&mut self) -> Result<String, HarnessError> {
         Ok(self.version.clone())
     }
 
-    fn reset(&mut self, setup: &[String]) -> Result<(), StageError> {
+    fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {
         self.db = (self.fresh)();
-        self.db.keep_views();
-        self.seats.clear();
+        self.db.enable_system_views();
+        self.sessions.clear();
         self.waiting.clear();
         self.completions.clear();
         self.decisions.clear();
@@ -226,19 +238,19 @@ impl Stage for SimStage {
                 .db
                 .submit(session, &Request::Batch(script.as_str().into()));
             let error = match done {
-                Progress::Done(database::Answer::Batch(Ok(batch))) => batch.error,
-                Progress::Done(database::Answer::Batch(Err(error))) => Some(error),
-                Progress::Done(database::Answer::Exec(_)) => {
+                Progress::Done(database::Response::Batch(Ok(batch))) => batch.error,
+                Progress::Done(database::Response::Batch(Err(error))) => Some(error),
+                Progress::Done(database::Response::Exec(_)) => {
                     unreachable!("a script was answered as a statement")
                 }
-                Progress::Waits | Progress::Pauses => {
+                Progress::Blocked | Progress::Paused => {
                     Some(DbError::unsupported("a set-up that waits", None))
                 }
             };
             if let Some(error) = error {
                 return Err(failure(format!("the set-up failed: {error}")));
             }
-            if !self.db.is_gone(session) {
+            if !self.db.is_terminated(session) {
                 self.db.terminate(session);
             }
         }
@@ -249,19 +261,19 @@ impl Stage for SimStage {
         &mut self,
         label: &str,
         isolation: Option<Isolation>,
-    ) -> Result<SessionId, StageError> {
+    ) -> Result<SessionId, HarnessError> {
         let id = self.db.connect_client(isolation, label);
-        let session = SessionId(self.seats.len() as u8);
-        self.seats.push(Seat { id, running: false });
+        let session = SessionId(self.sessions.len() as u8);
+        self.sessions.push(SessionSlot { id, running: false });
         Ok(session)
     }
 
-    fn send(&mut self, session: SessionId, statement: &Statement) -> Result<(), StageError> {
-        let Seat { id, running } = *self.seat(session)?;
+    fn send(&mut self, session: SessionId, statement: &Statement) -> Result<(), HarnessError> {
+        let SessionSlot { id, running } = *self.slot(session)?;
         if running {
             return Err(failure(format!("session {} is busy", session.0)));
         }
-        self.seats[usize::from(session.0)].running = true;
+        self.sessions[usize::from(session.0)].running = true;
         let request = match statement.batch {
             true => Request::Batch(statement.sql.clone()),
             false => {
@@ -270,27 +282,27 @@ impl Stage for SimStage {
             }
         };
         let progress = self.db.submit(id, &request);
-        self.take(session, progress);
+        self.handle_progress(session, progress);
         Ok(())
     }
 
-    fn settle(&mut self, first: Option<SessionId>) -> Result<Vec<Completion>, StageError> {
+    fn settle(&mut self, first: Option<SessionId>) -> Result<Vec<Completion>, HarnessError> {
         let mut first = first;
-        while let Some((session, internal)) = self.next(first) {
+        while let Some((session, internal)) = self.next_event(first) {
             if Some(session) == first {
                 first = None;
             }
-            let progress = self.db.internal(internal);
-            self.take(session, progress);
+            let progress = self.db.apply_event(internal);
+            self.handle_progress(session, progress);
         }
         Ok(std::mem::take(&mut self.completions))
     }
 
     fn info(&self, session: SessionId) -> Option<String> {
-        self.db.info(self.seat(session).ok()?.id)
+        self.db.info(self.slot(session).ok()?.id)
     }
 
-    fn blocked(&mut self) -> Result<Vec<Blocked>, StageError> {
+    fn blocked(&mut self) -> Result<Vec<Blocked>, HarnessError> {
         let waits = self.db.waits();
         let mut blocked: Vec<Blocked> = waits
             .into_iter()
@@ -298,11 +310,11 @@ impl Stage for SimStage {
                 let mut blockers: Vec<SessionId> = wait
                     .blockers
                     .iter()
-                    .filter_map(|id| self.here(*id))
+                    .filter_map(|id| self.harness_id(*id))
                     .collect();
                 blockers.sort_unstable();
                 Some(Blocked {
-                    session: self.here(wait.session)?,
+                    session: self.harness_id(wait.session)?,
                     blockers,
                     object: wait.object,
                 })
@@ -312,87 +324,87 @@ impl Stage for SimStage {
         Ok(blocked)
     }
 
-    fn deadlock(&mut self, victim: SessionId) -> Result<Vec<Completion>, StageError> {
+    fn deadlock(&mut self, victim: SessionId) -> Result<Vec<Completion>, HarnessError> {
         // Of several whose checks may fire, one fires first.
         let victims = &self.victims;
         let mut checks = self.pending();
         checks.retain(|(session, internal)| {
             let planned = *session == victim || victims.contains(session);
-            matches!(internal, Internal::Deadlock(_)) && planned
+            matches!(internal, ServerEvent::Deadlock(_)) && planned
         });
         checks.sort_by_key(|(session, _)| (*session != victim, *session));
         if checks.first().is_none_or(|(session, _)| *session != victim) {
             return Err(failure(format!("session {} is in no deadlock", victim.0)));
         }
-        let (session, internal) = checks[self.take_way(checks.len())];
-        let progress = self.db.internal(internal);
-        self.take(session, progress);
+        let (session, internal) = checks[self.choose_alternative(checks.len())];
+        let progress = self.db.apply_event(internal);
+        self.handle_progress(session, progress);
         self.settle(None)
     }
 
-    fn plan_victims(&mut self, victims: &[SessionId]) -> Result<(), StageError> {
+    fn plan_victims(&mut self, victims: &[SessionId]) -> Result<(), HarnessError> {
         self.victims = victims.to_vec();
         Ok(())
     }
 
-    fn numbered(&self, number: i64) -> Option<Numbered> {
-        rowlock_engine::server_ids::numbered(self.db.dialect(), number)
+    fn server_id_kind(&self, number: i64) -> Option<ServerIdKind> {
+        rowlock_engine::server_ids::server_id_kind(self.db.dialect(), number)
     }
 
-    fn decide(&mut self, ways: &[u16]) {
-        self.ways = ways.to_vec();
+    fn set_decisions(&mut self, choices: &[u16]) {
+        self.planned_choices = choices.to_vec();
     }
 
     fn decisions(&self) -> Vec<Decision> {
         self.decisions.clone()
     }
 
-    fn pause_at(&mut self, _: &PausePlan) -> Result<(), StageError> {
+    fn pause_at(&mut self, _: &PausePlan) -> Result<(), HarnessError> {
         self.db
             .set_granularity(Granularity::Row)
             .map_err(|error| failure(error.message.to_string()))
     }
 
-    fn paused(&mut self) -> Result<Vec<Paused>, StageError> {
+    fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
         let pauses = self.db.pauses().into_iter();
         let here = pauses.filter_map(|pause| {
             Some(Paused {
-                session: self.here(pause.session)?,
+                session: self.harness_id(pause.session)?,
                 before: pause.before,
             })
         });
         Ok(here.collect())
     }
 
-    fn proceed(&mut self, session: SessionId) -> Result<(), StageError> {
-        let Seat { id, .. } = *self.seat(session)?;
-        let event = Internal::Continue(id);
+    fn proceed(&mut self, session: SessionId) -> Result<(), HarnessError> {
+        let SessionSlot { id, .. } = *self.slot(session)?;
+        let event = ServerEvent::Continue(id);
         if !self.pending().contains(&(session, event)) {
             return Err(failure(format!("session {} does not pause", session.0)));
         }
-        let progress = self.db.internal(event);
-        self.take(session, progress);
+        let progress = self.db.apply_event(event);
+        self.handle_progress(session, progress);
         Ok(())
     }
 
-    fn hold(&mut self, sessions: &[SessionId]) -> Result<(), StageError> {
+    fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
         self.held = sessions.to_vec();
         Ok(())
     }
 
-    fn pool(&mut self, size: u8) -> Result<(), StageError> {
+    fn pool(&mut self, size: u8) -> Result<(), HarnessError> {
         self.db
-            .pool(size)
+            .set_pool_size(size)
             .map_err(|error| failure(error.message.to_string()))
     }
 
     fn count_found_rows(&mut self, found_rows: bool) {
-        self.db.count_found_rows(found_rows);
+        self.db.set_found_rows(found_rows);
     }
 
-    fn route(&mut self, session: SessionId, backend: u8) -> Result<(), StageError> {
-        let Seat { id, .. } = *self.seat(session)?;
-        let event = Internal::Route(id, backend);
+    fn route(&mut self, session: SessionId, backend: u8) -> Result<(), HarnessError> {
+        let SessionSlot { id, .. } = *self.slot(session)?;
+        let event = ServerEvent::Route(id, backend);
         if !self.pending().contains(&(session, event)) {
             let message = format!(
                 "session {} is not the first that waits for a server connection, or connection {} \
@@ -402,23 +414,23 @@ impl Stage for SimStage {
             );
             return Err(failure(message));
         }
-        let progress = self.db.internal(event);
-        self.take(session, progress);
+        let progress = self.db.apply_event(event);
+        self.handle_progress(session, progress);
         Ok(())
     }
 
-    fn drop_client(&mut self, session: SessionId) -> Result<(), StageError> {
+    fn drop_client(&mut self, session: SessionId) -> Result<(), HarnessError> {
         if self.db.dialect() == Dialect::Sqlite {
             // There is no server: the system frees the locks of a process that is gone.
             return self.terminate(session);
         }
         // The server has not noticed yet; `terminate` is when it does.
-        self.seat(session).map(|_| ())
+        self.slot(session).map(|_| ())
     }
 
-    fn terminate(&mut self, session: SessionId) -> Result<(), StageError> {
-        let Seat { id, .. } = *self.seat(session)?;
-        if self.db.is_gone(id) {
+    fn terminate(&mut self, session: SessionId) -> Result<(), HarnessError> {
+        let SessionSlot { id, .. } = *self.slot(session)?;
+        if self.db.is_terminated(id) {
             return Ok(());
         }
         self.db.terminate(id);
@@ -426,19 +438,22 @@ impl Stage for SimStage {
             "57P01",
             "terminating connection due to administrator command",
         );
-        self.take(session, Progress::Done(database::Answer::Exec(Err(error))));
+        self.handle_progress(
+            session,
+            Progress::Done(database::Response::Exec(Err(error))),
+        );
         Ok(())
     }
 
-    fn advance(&mut self, by: Duration) -> Result<(), StageError> {
+    fn advance(&mut self, by: Duration) -> Result<(), HarnessError> {
         let micros = i64::try_from(by.as_micros()).map_err(|_| failure("too long a time"))?;
         let now = self.db.now_micros();
         self.db.set_now_micros(now.saturating_add(micros));
         Ok(())
     }
 
-    fn query(&mut self, sql: &str) -> Result<Result<Reply, DbError>, StageError> {
-        Ok(self.look(sql))
+    fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError> {
+        Ok(self.run_query(sql))
     }
 }
 
@@ -456,29 +471,31 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_goes_on_when_its_lock_is_free() {
-        let mut stage = SimStage::new("toy", || Toy::new(2).with(Mutant::ClaimWaits));
-        stage.reset(&[]).unwrap();
-        let sessions: Vec<SessionId> = (0..3).map(|_| stage.connect("s", None).unwrap()).collect();
+    fn waiter_resumes_when_lock_is_released() {
+        let mut harness = SimHarness::new("toy", || Toy::new(2).with(Mutant::ClaimWaits));
+        harness.reset(&[]).unwrap();
+        let sessions: Vec<SessionId> = (0..3)
+            .map(|_| harness.connect("s", None).unwrap())
+            .collect();
         for session in &sessions {
-            stage.send(*session, &statement("claim")).unwrap();
+            harness.send(*session, &statement("claim")).unwrap();
         }
-        let done = |stage: &mut SimStage, first| -> Vec<u8> {
-            let completions = stage.settle(first).unwrap();
+        let done = |harness: &mut SimHarness, first| -> Vec<u8> {
+            let completions = harness.settle(first).unwrap();
             completions.iter().map(|c| c.session.0).collect()
         };
-        assert_eq!(done(&mut stage, None), [0]);
-        let blocked: Vec<(u8, Vec<SessionId>)> = stage
+        assert_eq!(done(&mut harness, None), [0]);
+        let blocked: Vec<(u8, Vec<SessionId>)> = harness
             .blocked()
             .unwrap()
             .into_iter()
             .map(|blocked| (blocked.session.0, blocked.blockers))
             .collect();
         assert_eq!(blocked, [(1, vec![SessionId(0)]), (2, vec![SessionId(0)])]);
-        stage.send(sessions[0], &statement("commit")).unwrap();
+        harness.send(sessions[0], &statement("commit")).unwrap();
         // Session 2 takes the next row at once, session 1 then waits for it.
-        assert_eq!(done(&mut stage, Some(sessions[2])), [0, 2]);
-        stage.terminate(sessions[2]).unwrap();
-        assert_eq!(done(&mut stage, None), [1]);
+        assert_eq!(done(&mut harness, Some(sessions[2])), [0, 2]);
+        harness.terminate(sessions[2]).unwrap();
+        assert_eq!(done(&mut harness, None), [1]);
     }
 }

@@ -10,14 +10,14 @@ use rowlock_scenarios::actor::{EVENT_NOTE, Progress, step};
 use rowlock_scenarios::expr::EvalError;
 use rowlock_scenarios::monitor::{self, EventMonitor, EventState};
 use rowlock_scenarios::scenario::{Body, Case, Event, Process, Test, When};
-use rowlock_scenarios::script::{self, Script, ScriptState, Told};
+use rowlock_scenarios::script::{self, PropertyEvent, Script, ScriptState};
 
 use crate::actor;
-use rowlock_engine::database::Answer;
+use rowlock_engine::database::Response;
 use rowlock_explorer::runtime::SimHost;
 use rowlock_explorer::{
-    Control, Explorer, Failure, Inspect, Monitor, ProcessSpec, Remark, Seen, StepEnding, What,
-    Worker,
+    CommittedState, Control, Explorer, Failure, Monitor, MonitorResult, Observation,
+    ObservationKind, ProcessSpec, StepResult, Worker,
 };
 
 /// Code in Rust that scenarios name as `actor = "..."`: gives the process that runs it, or says
@@ -46,13 +46,13 @@ pub fn explorer(
     mut db: BoxedEngine,
     actors: &Actors<'_>,
 ) -> Result<Explorer, CaseError> {
-    if let Err(error) = db.pool(case.pooler) {
+    if let Err(error) = db.set_pool_size(case.pooler) {
         return Err(CaseError {
             process: "pooler".into(),
             message: error.message.to_string(),
         });
     }
-    db.count_found_rows(case.found_rows);
+    db.set_found_rows(case.found_rows);
     // Scripts count their rounds themselves: one of them is many rounds of a step function.
     let mut bounds = case.bounds.clone();
     bounds.rounds = 0;
@@ -60,19 +60,19 @@ pub fn explorer(
         .bounds(bounds)
         .granularity(case.granularity);
     if !case.needs_contention {
-        explorer = explorer.without_contention();
+        explorer = explorer.allow_no_contention();
     }
     if let Some(setup) = &case.setup {
         explorer = explorer.setup(&*setup.text);
     }
     let mut processes = &case.processes[..];
     while let Some(first) = processes.first() {
-        let count = alike(processes);
-        explorer = explorer.add(spec(case, first, count, actors)?);
+        let count = identical_count(processes);
+        explorer = explorer.add(process_spec(case, first, count, actors)?);
         processes = &processes[count..];
     }
     let bodies = case.processes.iter().map(|process| &process.body);
-    explorer = actor::watch(
+    explorer = actor::add_monitors(
         explorer,
         bodies.filter_map(|body| match body {
             Body::Actor { name, params } => Some((&*name.text, params)),
@@ -82,12 +82,12 @@ pub fn explorer(
     for guarantee in &case.guarantees {
         explorer = explorer.guarantee(*guarantee);
     }
-    Ok(properties(explorer, case))
+    Ok(add_properties(explorer, case))
 }
 
 /// How many of the processes, from the first one on, differ in nothing but their number: a group of
 /// scripts that is declared at once.
-fn alike(processes: &[Process]) -> usize {
+fn identical_count(processes: &[Process]) -> usize {
     let group = &processes[0].group;
     let is_next = |(at, process): (usize, &Process)| {
         let is_script = matches!(process.body, Body::Steps(_));
@@ -99,7 +99,7 @@ fn alike(processes: &[Process]) -> usize {
     count.max(1)
 }
 
-fn spec(
+fn process_spec(
     case: &Case,
     process: &Process,
     count: usize,
@@ -111,8 +111,8 @@ fn spec(
     };
     let mut spec = match &process.body {
         Body::Steps(_) => {
-            let script = Script::of(process, case.database);
-            scripted(
+            let script = Script::for_process(process, case.database);
+            script_process(
                 script
                     .ok_or_else(|| failed("it has no steps".to_owned()))?
                     .shared(|| SimHost::default().process_name()),
@@ -138,7 +138,7 @@ fn spec(
 }
 
 /// A process of steps: one step a round, so that all it remembers is its [`ScriptState`].
-fn scripted(script: Script, process: &Process) -> ProcessSpec {
+fn script_process(script: Script, process: &Process) -> ProcessSpec {
     let start = script.start();
     let script = Arc::new(script);
     let round = move |worker: Worker, mut state: ScriptState| {
@@ -148,17 +148,17 @@ fn scripted(script: Script, process: &Process) -> ProcessSpec {
             let mut sessions: Vec<_> = worker.sessions.into_iter().map(Some).collect();
             let progress = match step(&script, &host, &mut sessions, &mut state).await {
                 Ok(progress) => progress,
-                Err(error) => return Round::Wrong(error),
+                Err(error) => return RoundResult::Invalid(error),
             };
-            for (place, session) in sessions.into_iter().enumerate() {
+            for (slot, session) in sessions.into_iter().enumerate() {
                 // A session that the step opened anew is there in the next step as well.
                 if let Some(session) = session
                     && !session.is_kept()
                 {
-                    host.keep(place, session);
+                    host.keep(slot, session);
                 }
             }
-            Round::Done(match progress {
+            RoundResult::Done(match progress {
                 Progress::Again => Control::Again(state),
                 Progress::Ended | Progress::Stopped => Control::Done,
             })
@@ -171,36 +171,38 @@ fn scripted(script: Script, process: &Process) -> ProcessSpec {
 }
 
 /// What came of a step of a script.
-enum Round {
+enum RoundResult {
     Done(Control<ScriptState>),
     /// The file is wrong; the program that it describes did not fail.
-    Wrong(EvalError),
+    Invalid(EvalError),
 }
 
-impl StepEnding<ScriptState> for Round {
+impl StepResult<ScriptState> for RoundResult {
     fn control(self) -> Result<Control<ScriptState>, Failure> {
         match self {
-            Round::Done(control) => Ok(control),
-            Round::Wrong(EvalError { message, span }) => Err(Failure::Text { message, span }),
+            RoundResult::Done(control) => Ok(control),
+            RoundResult::Invalid(EvalError { message, span }) => {
+                Err(Failure::Text { message, span })
+            }
         }
     }
 }
 
-fn properties(mut explorer: Explorer, case: &Case) -> Explorer {
+fn add_properties(mut explorer: Explorer, case: &Case) -> Explorer {
     for property in &case.properties {
         let Test::Sql(sql) = &property.test else {
             continue;
         };
         let (name, sql) = (&*property.name, &*sql.text);
         explorer = match property.when {
-            When::Always => explorer.always(name, sql),
+            When::Always => explorer.never(name, sql),
             When::Sometimes => explorer.sometimes(name, sql),
             When::AtEnd => explorer.at_end(name, sql),
         };
     }
-    let events: Arc<[ActorEvents]> = case.processes.iter().map(ActorEvents::of).collect();
-    for monitor in EventMonitor::of(case) {
-        explorer = explorer.monitor(Watched {
+    let events: Arc<[ActorEvents]> = case.processes.iter().map(ActorEvents::new).collect();
+    for monitor in EventMonitor::for_case(case) {
+        explorer = explorer.monitor(MonitorAdapter {
             monitor,
             events: Arc::clone(&events),
         });
@@ -215,7 +217,7 @@ struct ActorEvents {
 }
 
 impl ActorEvents {
-    fn of(process: &Process) -> ActorEvents {
+    fn new(process: &Process) -> ActorEvents {
         ActorEvents {
             label: process.label.clone(),
             events: match process.body {
@@ -227,125 +229,144 @@ impl ActorEvents {
 }
 
 /// A property over events as a monitor of the explorer.
-struct Watched {
+struct MonitorAdapter {
     monitor: EventMonitor,
     events: Arc<[ActorEvents]>,
 }
 
-impl Watched {
-    fn tell(
+impl MonitorAdapter {
+    fn observe_event(
         &self,
         state: &mut EventState,
         process: usize,
-        told: &Told,
-        db: &mut Inspect<'_>,
-    ) -> Remark {
-        if told.property != self.monitor.property() {
-            return Remark::Fine;
+        emitted: &PropertyEvent,
+        db: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        if emitted.property != self.monitor.property() {
+            return MonitorResult::Ok;
         }
-        let rows: Option<Vec<Row>> = match self.monitor.query().filter(|_| !told.ends) {
+        let rows: Option<Vec<Row>> = match self.monitor.query().filter(|_| !emitted.ends) {
             None => None,
-            Some(sql) => match db.query(sql, &told.args) {
+            Some(sql) => match db.query(sql, &emitted.args) {
                 Ok(rows) => Some(rows),
-                Err(error) => return Remark::Failed(error),
+                Err(error) => return MonitorResult::Failed(error),
             },
         };
-        remark(self.monitor.see(state, process, told, rows.as_deref()))
+        convert_result(
+            self.monitor
+                .observe(state, process, emitted, rows.as_deref()),
+        )
     }
 
     /// What the answer to a step of an actor tells this property.
-    fn of_actor(&self, process: usize, step: &str, answer: &Answer) -> Result<Vec<Told>, String> {
+    fn actor_events(
+        &self,
+        process: usize,
+        step: &str,
+        response: &Response,
+    ) -> Result<Vec<PropertyEvent>, String> {
         let ActorEvents { label, events } = &self.events[process];
-        let answer = match answer {
-            Answer::Exec(result) => script::Answer::Exec(result.clone()),
-            Answer::Batch(result) => script::Answer::Batch(result.clone()),
+        let response = match response {
+            Response::Exec(result) => script::ActionResult::Exec(result.clone()),
+            Response::Batch(result) => script::ActionResult::Batch(result.clone()),
         };
         let mut all = Vec::new();
         for event in events.iter().flat_map(|events| events.iter()) {
             if event.property == self.monitor.property() {
-                let told = event.of_actor(label, step, &answer);
-                all.extend(told.map_err(|error| error.to_string())?);
+                let emitted = event.eval_for_actor(label, step, &response);
+                all.extend(emitted.map_err(|error| error.to_string())?);
             }
         }
         Ok(all)
     }
 }
 
-fn remark(remark: monitor::Remark) -> Remark {
-    match remark {
-        monitor::Remark::Fine => Remark::Fine,
-        monitor::Remark::Happened => Remark::Happened,
-        monitor::Remark::Violated(detail) => Remark::Violated(detail),
+fn convert_result(result: monitor::MonitorResult) -> MonitorResult {
+    match result {
+        monitor::MonitorResult::Ok => MonitorResult::Ok,
+        monitor::MonitorResult::Happened => MonitorResult::Happened,
+        monitor::MonitorResult::Violated(detail) => MonitorResult::Violated(detail),
     }
 }
 
-impl Monitor for Watched {
+impl Monitor for MonitorAdapter {
     type State = EventState;
 
     fn name(&self) -> &str {
         self.monitor.name()
     }
 
-    fn start(&self) -> EventState {
+    fn initial_state(&self) -> EventState {
         self.monitor.start()
     }
 
-    fn see(&self, state: &mut EventState, seen: &Seen<'_>, db: &mut Inspect<'_>) -> Remark {
-        let Some(process) = seen.process.map(|process| usize::from(process.0)) else {
-            return Remark::Fine;
+    fn observe(
+        &self,
+        state: &mut EventState,
+        observation: &Observation<'_>,
+        db: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        let Some(process) = observation.process.map(|process| usize::from(process.0)) else {
+            return MonitorResult::Ok;
         };
-        match seen.what {
-            What::Note { name, values } if name == EVENT_NOTE => match Told::from_values(values) {
-                Some(told) => self.tell(state, process, &told, db),
-                None => Remark::Fine,
-            },
-            What::Statement {
-                step: Some(step),
-                answer: Some(answer),
-                ..
-            } if self.events[process].events.is_some() => {
-                match self.of_actor(process, step, answer) {
-                    Err(error) => Remark::Violated(error),
-                    Ok(all) => all
-                        .iter()
-                        .map(|told| self.tell(state, process, told, db))
-                        .find(|remark| *remark != Remark::Fine)
-                        .unwrap_or(Remark::Fine),
+        match observation.kind {
+            ObservationKind::Emitted { name, values } if name == EVENT_NOTE => {
+                match PropertyEvent::from_values(values) {
+                    Some(emitted) => self.observe_event(state, process, &emitted, db),
+                    None => MonitorResult::Ok,
                 }
             }
-            What::Finished => remark(self.monitor.gone(state, process)),
-            What::Other if matches!(seen.choice, Choice::Crash(_)) => {
-                remark(self.monitor.gone(state, process))
+            ObservationKind::Statement {
+                step: Some(step),
+                response: Some(response),
+                ..
+            } if self.events[process].events.is_some() => {
+                match self.actor_events(process, step, response) {
+                    Err(error) => MonitorResult::Violated(error),
+                    Ok(all) => all
+                        .iter()
+                        .map(|emitted| self.observe_event(state, process, emitted, db))
+                        .find(|result| *result != MonitorResult::Ok)
+                        .unwrap_or(MonitorResult::Ok),
+                }
             }
-            What::Note { .. } | What::Statement { .. } | What::Other => Remark::Fine,
+            ObservationKind::Finished => convert_result(self.monitor.leave(state, process)),
+            ObservationKind::Other if matches!(observation.choice, Choice::Crash(_)) => {
+                convert_result(self.monitor.leave(state, process))
+            }
+            ObservationKind::Emitted { .. }
+            | ObservationKind::Statement { .. }
+            | ObservationKind::Other => MonitorResult::Ok,
         }
     }
 
-    fn ignores(&self, seen: &Seen<'_>) -> bool {
-        let Some(process) = seen.process.map(|process| usize::from(process.0)) else {
+    fn ignores(&self, observation: &Observation<'_>) -> bool {
+        let Some(process) = observation.process.map(|process| usize::from(process.0)) else {
             return true;
         };
-        match seen.what {
-            What::Note { name, values } if name == EVENT_NOTE => match Told::from_values(values) {
-                Some(told) => told.property != self.monitor.property(),
-                None => true,
-            },
-            What::Statement {
+        match observation.kind {
+            ObservationKind::Emitted { name, values } if name == EVENT_NOTE => {
+                match PropertyEvent::from_values(values) {
+                    Some(emitted) => emitted.property != self.monitor.property(),
+                    None => true,
+                }
+            }
+            ObservationKind::Statement {
                 step: Some(_),
-                answer: Some(_),
+                response: Some(_),
                 ..
             } => self.events[process].events.is_none(),
-            What::Finished => false,
-            What::Other => !matches!(seen.choice, Choice::Crash(_)),
-            What::Note { .. } | What::Statement { .. } => true,
+            ObservationKind::Finished => false,
+            ObservationKind::Other => !matches!(observation.choice, Choice::Crash(_)),
+            ObservationKind::Emitted { .. } | ObservationKind::Statement { .. } => true,
         }
     }
 
-    fn end(&self, state: &EventState) -> Remark {
-        remark(self.monitor.at_end(state))
+    fn end(&self, state: &EventState) -> MonitorResult {
+        convert_result(self.monitor.at_end(state))
     }
 
-    fn judges_ends(&self) -> bool {
+    fn checks_end(&self) -> bool {
         self.monitor.when() == When::AtEnd
     }
 

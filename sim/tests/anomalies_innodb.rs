@@ -1,29 +1,29 @@
 //! The matrix of isolation anomalies on simulated MySQL and MariaDB: every cell as it was observed on the
 //! server (`anomalies/matrix.tsv`).
 
-use rowlock_mysql::InnoDb;
-use rowlock_mysql::flavor::Flavour;
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
 use rowlock_scenarios::anomaly::{self, Cell};
-use rowlock_sim::harness::SimStage;
+use rowlock_sim::harness::SimHarness;
 
 /// The server that a cell was observed on.
-fn flavour(cell: &Cell) -> Option<Flavour> {
+fn cell_flavor(cell: &Cell) -> Option<Flavor> {
     match (&*cell.engine, &*cell.version) {
-        ("MySQL", _) => Some(Flavour::MYSQL),
-        ("MariaDB", version) if version.starts_with("10.11.") => Some(Flavour::MARIADB_10_11),
-        ("MariaDB", version) if version.starts_with("11.8.") => Some(Flavour::MARIADB_11_8),
+        ("MySQL", _) => Some(Flavor::MYSQL),
+        ("MariaDB", version) if version.starts_with("10.11.") => Some(Flavor::MARIADB_10_11),
+        ("MariaDB", version) if version.starts_with("11.8.") => Some(Flavor::MARIADB_11_8),
         _ => None,
     }
 }
 
 #[test]
-fn every_level_allows_and_prevents_what_it_does_on_the_server() {
+fn every_isolation_level_matches_the_server() {
     let anomalies = anomaly::parse(include_str!("anomalies/anomalies.toml")).expect("anomalies");
     let cells = Cell::parse(include_str!("anomalies/matrix.tsv")).expect("a matrix");
     let mut differences = Vec::new();
     let mut count = 0;
     for cell in &cells {
-        let Some(flavour) = flavour(cell) else {
+        let Some(flavor) = cell_flavor(cell) else {
             continue;
         };
         count += 1;
@@ -31,9 +31,9 @@ fn every_level_allows_and_prevents_what_it_does_on_the_server() {
             .iter()
             .find(|anomaly| anomaly.name == cell.anomaly)
             .expect("every cell has its script");
-        let level = cell.conditions().expect("a known level");
-        let mut stage = SimStage::new("simulated", move || InnoDb::new(flavour));
-        let difference = match anomaly::run(&mut stage, anomaly, &level) {
+        let level = cell.settings().expect("a known level");
+        let mut harness = SimHarness::new("simulated", move || MySql::new(flavor));
+        let difference = match anomaly::run(&mut harness, anomaly, &level) {
             Ok(got) => cell.difference(&got),
             Err(error) => Some(error.to_string()),
         };

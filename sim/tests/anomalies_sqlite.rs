@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use rowlock_scenarios::anomaly::{self, Cell};
-use rowlock_sim::harness::SimStage;
+use rowlock_sim::harness::SimHarness;
 use rowlock_sqlite::Sqlite;
 
 fn read(name: &str) -> String {
@@ -20,18 +20,18 @@ fn every_cell_is_as_observed() {
     let mut differences = Vec::new();
     for cell in cells.iter().filter(|cell| cell.engine == "SQLite") {
         let wal = cell.level.starts_with("WAL");
-        let mut stage = SimStage::new("simulated SQLite", move || match wal {
-            true => Sqlite::default().with_log(),
+        let mut harness = SimHarness::new("simulated SQLite", move || match wal {
+            true => Sqlite::default().with_wal(),
             false => Sqlite::default(),
         });
         let script = anomalies.iter().find(|a| a.name == cell.anomaly);
         let script = script.expect("a script for the cell");
-        let mut level = cell.conditions().expect("the level is understood");
-        let mut got = anomaly::run(&mut stage, script, &level).expect("the script runs");
+        let mut level = cell.settings().expect("the level is understood");
+        let mut got = anomaly::run(&mut harness, script, &level).expect("the script runs");
         if cell.difference(&got).is_some() {
             // Who of several waiters is first is open.
             level.latest_first = true;
-            got = anomaly::run(&mut stage, script, &level).expect("the script runs");
+            got = anomaly::run(&mut harness, script, &level).expect("the script runs");
         }
         compared += 1;
         if let Some(difference) = cell.difference(&got) {

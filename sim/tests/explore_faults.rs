@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use rowlock_engine::database::Answer;
-use rowlock_explorer::{Explorer, Inspect, Monitor, Remark, Seen, Watch, What, Worker};
+use rowlock_engine::database::Response;
+use rowlock_explorer::{
+    CommittedState, Explorer, FnMonitor, Monitor, MonitorResult, Observation, ObservationKind,
+    Worker,
+};
 use rowlock_model::schedule::{Choice, Loss};
 use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
 use rowlock_model::{DbError, ErrorClass, Host, Session, Value};
@@ -36,7 +39,7 @@ fn violation(exploration: Exploration) -> Violation {
 /// The schedule in words.
 fn events(violation: &Violation) -> Vec<String> {
     let event = |event: &rowlock_model::schedule::Event| {
-        let what = match (&event.choice, &event.statement) {
+        let description = match (&event.choice, &event.statement) {
             (Choice::Step(..), Some(statement)) => statement.sql.to_string(),
             (Choice::Lose(_, _, loss), Some(statement)) => format!("{} ({loss})", statement.sql),
             (Choice::Step(..), None) => "goes on".to_owned(),
@@ -48,17 +51,17 @@ fn events(violation: &Violation) -> Vec<String> {
                 .to_owned(),
         };
         match &event.outcome {
-            Some(outcome) => format!("{} {what}: {outcome}", event.actor),
-            None => format!("{} {what}", event.actor),
+            Some(outcome) => format!("{} {description}: {outcome}", event.actor),
+            None => format!("{} {description}", event.actor),
         }
     };
     violation.schedule.events.iter().map(event).collect()
 }
 
-fn class_of(seen: &Seen<'_>) -> Option<ErrorClass> {
-    match seen.what {
-        What::Statement {
-            answer: Some(answer),
+fn error_class(observation: &Observation<'_>) -> Option<ErrorClass> {
+    match observation.kind {
+        ObservationKind::Statement {
+            response: Some(answer),
             ..
         } => answer.error().map(|error| error.class),
         _ => None,
@@ -67,37 +70,44 @@ fn class_of(seen: &Seen<'_>) -> Option<ErrorClass> {
 
 async fn holder(mut worker: Worker) -> Result<(), DbError> {
     let mut session = worker.session();
-    session.exec("BEGIN", &[]).await?;
-    session.exec("UPDATE job SET n = n + 1", &[]).await?;
-    session.exec("COMMIT", &[]).await?;
+    session.execute("BEGIN", &[]).await?;
+    session.execute("UPDATE job SET n = n + 1", &[]).await?;
+    session.execute("COMMIT", &[]).await?;
     Ok(())
 }
 
-async fn impatient(mut worker: Worker) {
+async fn lock_nowait(mut worker: Worker) {
     let mut session = worker.session();
     let sql = "SELECT n FROM job WHERE id = 1 FOR UPDATE NOWAIT";
-    let _ = session.exec(sql, &[]).await;
+    let _ = session.execute(sql, &[]).await;
 }
 
 /// Violated when a lock is not to be had although its holder has crashed.
-struct LockOfTheDead;
+struct OrphanedLock;
 
-impl Monitor for LockOfTheDead {
+impl Monitor for OrphanedLock {
     type State = bool;
 
     fn name(&self) -> &str {
         "no lock of the dead"
     }
 
-    fn start(&self) -> bool {
+    fn initial_state(&self) -> bool {
         false
     }
 
-    fn see(&self, crashed: &mut bool, seen: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
-        *crashed |= matches!(seen.choice, Choice::Crash(_));
-        match class_of(seen) {
-            Some(ErrorClass::Contention) if *crashed => Remark::Violated("locked".to_owned()),
-            _ => Remark::Fine,
+    fn observe(
+        &self,
+        crashed: &mut bool,
+        observation: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        *crashed |= matches!(observation.choice, Choice::Crash(_));
+        match error_class(observation) {
+            Some(ErrorClass::Contention) if *crashed => {
+                MonitorResult::Violated("locked".to_owned())
+            }
+            _ => MonitorResult::Ok,
         }
     }
 }
@@ -105,8 +115,8 @@ impl Monitor for LockOfTheDead {
 fn crash(mut explorer: Explorer) -> Explorer {
     explorer = explorer
         .process("holder", holder)
-        .process("other", impatient);
-    explorer.monitor(LockOfTheDead).bounds(Bounds {
+        .process("other", lock_nowait);
+    explorer.monitor(OrphanedLock).bounds(Bounds {
         crashes: 1,
         ..Bounds::default()
     })
@@ -125,17 +135,17 @@ fn a_crash_leaves_a_half_open_session_until_the_server_notices() {
         ]
     );
     // With a server that notices at once there is no such lock.
-    let found = run(crash(explorer()).prompt_notice());
+    let found = run(crash(explorer()).detect_crashes_immediately());
     assert_eq!(found.verdict, Verdict::Holds);
 }
 
 async fn increments(mut worker: Worker) -> Result<(), DbError> {
     const SQL: &str = "UPDATE job SET n = n + 1";
     let mut session = worker.session();
-    match session.exec(SQL, &[]).await {
+    match session.execute(SQL, &[]).await {
         Err(error) if error.class == ErrorClass::ConnectionLost => {
             let mut again = worker.host.connect().await?;
-            again.exec(SQL, &[]).await?;
+            again.execute(SQL, &[]).await?;
         }
         other => drop(other?),
     }
@@ -145,7 +155,7 @@ async fn increments(mut worker: Worker) -> Result<(), DbError> {
 fn lossy(explorer: Explorer) -> Explorer {
     explorer
         .process("p", increments)
-        .without_contention()
+        .allow_no_contention()
         .bounds(Bounds {
             losses: 1,
             ..Bounds::default()
@@ -155,7 +165,7 @@ fn lossy(explorer: Explorer) -> Explorer {
 #[test]
 fn a_statement_whose_reply_is_lost_may_have_taken_effect() {
     let found = violation(run(
-        lossy(explorer()).always("once", "SELECT n FROM job WHERE n > 1")
+        lossy(explorer()).never("once", "SELECT n FROM job WHERE n > 1")
     ));
     assert_eq!(
         events(&found),
@@ -172,41 +182,45 @@ fn a_statement_whose_reply_is_lost_may_have_taken_effect() {
 fn a_connection_is_lost_in_three_ways() {
     let mut watched = lossy(explorer());
     for loss in [Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning] {
-        let see = move |seen: &Seen<'_>| match seen.choice {
-            Choice::Lose(_, _, lost) if lost == loss => Remark::Happened,
-            _ => Remark::Fine,
+        let see = move |observation: &Observation<'_>| match observation.choice {
+            Choice::Lose(_, _, lost) if lost == loss => MonitorResult::Happened,
+            _ => MonitorResult::Ok,
         };
-        watched = watched.monitor(Watch::new(loss.to_string(), see).must_happen());
+        watched = watched.monitor(FnMonitor::new(loss.to_string(), see).must_happen());
     }
-    let late = |seen: &Seen<'_>| match (seen.choice, seen.what) {
+    let late = |observation: &Observation<'_>| match (observation.choice, observation.kind) {
         (
             Choice::Late(_),
-            What::Statement {
-                answer: Some(Answer::Exec(Ok(_))),
+            ObservationKind::Statement {
+                response: Some(Response::Exec(Ok(_))),
                 ..
             },
-        ) => Remark::Happened,
-        _ => Remark::Fine,
+        ) => MonitorResult::Happened,
+        _ => MonitorResult::Ok,
     };
-    let noticed = |seen: &Seen<'_>| match seen.choice {
-        Choice::Notice(_) => Remark::Happened,
-        _ => Remark::Fine,
+    let noticed = |observation: &Observation<'_>| match observation.choice {
+        Choice::Notice(_) => MonitorResult::Happened,
+        _ => MonitorResult::Ok,
     };
     watched = watched
-        .monitor(Watch::new("late", late).must_happen())
-        .monitor(Watch::new("noticed", noticed).must_happen());
+        .monitor(FnMonitor::new("late", late).must_happen())
+        .monitor(FnMonitor::new("noticed", noticed).must_happen());
     assert_eq!(run(watched).verdict, Verdict::Holds);
 }
 
 #[test]
 fn a_killed_session_ends_its_waiting_statement() {
-    let killed = |seen: &Seen<'_>| match seen.choice {
-        Choice::Kill(_) if class_of(seen) == Some(ErrorClass::ConnectionLost) => Remark::Happened,
-        _ => Remark::Fine,
+    let killed = |observation: &Observation<'_>| match observation.choice {
+        Choice::Kill(_) if error_class(observation) == Some(ErrorClass::ConnectionLost) => {
+            MonitorResult::Happened
+        }
+        _ => MonitorResult::Ok,
     };
-    let later = |seen: &Seen<'_>| match seen.choice {
-        Choice::Step(..) if class_of(seen) == Some(ErrorClass::ConnectionLost) => Remark::Happened,
-        _ => Remark::Fine,
+    let later = |observation: &Observation<'_>| match observation.choice {
+        Choice::Step(..) if error_class(observation) == Some(ErrorClass::ConnectionLost) => {
+            MonitorResult::Happened
+        }
+        _ => MonitorResult::Ok,
     };
     let tolerant = |worker: Worker| async move {
         let _ = holder(worker).await;
@@ -214,8 +228,8 @@ fn a_killed_session_ends_its_waiting_statement() {
     let found = run(explorer()
         .process("p", tolerant)
         .count(2)
-        .monitor(Watch::new("killed while it waits", killed).must_happen())
-        .monitor(Watch::new("hears of it later", later).must_happen())
+        .monitor(FnMonitor::new("killed while it waits", killed).must_happen())
+        .monitor(FnMonitor::new("hears of it later", later).must_happen())
         .bounds(Bounds {
             kills: 1,
             ..Bounds::default()
@@ -223,26 +237,26 @@ fn a_killed_session_ends_its_waiting_statement() {
     assert_eq!(found.verdict, Verdict::Holds);
 }
 
-async fn taker(mut worker: Worker) -> Result<(), DbError> {
+async fn take_if_expired(mut worker: Worker) -> Result<(), DbError> {
     let mut session = worker.session();
     let now = Value::TimestampTz(worker.host.now_micros());
     session
-        .exec("UPDATE job SET n = n + 1 WHERE until < $1", &[now])
+        .execute("UPDATE job SET n = n + 1 WHERE until < $1", &[now])
         .await?;
     Ok(())
 }
 
 #[test]
-fn the_clock_moves_to_what_processes_believe_to_be_the_deadline() {
+fn clock_advances_to_the_deadline_of_a_skewed_process() {
     let take = |skew: i64| {
         let explorer = explorer()
             .process("p", |worker: Worker| async move {
                 worker.host.sleep(Duration::from_micros(1)).await;
-                taker(worker).await
+                take_if_expired(worker).await
             })
             .skew_micros(skew)
-            .without_contention()
-            .always("untaken", "SELECT n FROM job WHERE n > 0")
+            .allow_no_contention()
+            .never("untaken", "SELECT n FROM job WHERE n > 0")
             .bounds(Bounds {
                 clock: 1,
                 ..Bounds::default()
@@ -264,7 +278,7 @@ fn the_clock_moves_to_what_processes_believe_to_be_the_deadline() {
 }
 
 #[test]
-fn a_cancelled_request_leaves_its_transaction_open() {
+fn canceled_request_leaves_its_transaction_open() {
     let request = |worker: Worker, ()| async move {
         holder(worker)
             .await
@@ -272,17 +286,17 @@ fn a_cancelled_request_leaves_its_transaction_open() {
     };
     let found = violation(run(explorer()
         .add(rowlock_explorer::ProcessSpec::steps("handler", (), request).cancellable())
-        .without_contention()
-        .monitor(Watch::new(
+        .allow_no_contention()
+        .monitor(FnMonitor::new(
             "no transaction in a transaction",
-            |seen: &Seen<'_>| match seen.what {
-                What::Statement {
-                    answer: Some(Answer::Exec(Ok(reply))),
+            |observation: &Observation<'_>| match observation.kind {
+                ObservationKind::Statement {
+                    response: Some(Response::Exec(Ok(reply))),
                     ..
                 } if reply.notices.iter().any(|n| n.message.contains("already")) => {
-                    Remark::Violated(reply.notices[0].message.to_string())
+                    MonitorResult::Violated(reply.notices[0].message.to_string())
                 }
-                _ => Remark::Fine,
+                _ => MonitorResult::Ok,
             },
         ))
         .bounds(Bounds {
@@ -309,7 +323,7 @@ fn writers_of_different_tables_do_not_contend() {
         move |mut worker: Worker| async move {
             let mut session = worker.session();
             let sql = format!("UPDATE {table} SET n = n + 1");
-            session.exec(&sql, &[]).await.map(drop)
+            session.execute(&sql, &[]).await.map(drop)
         }
     };
     let two = || {
@@ -324,11 +338,11 @@ fn writers_of_different_tables_do_not_contend() {
 }
 
 #[test]
-fn a_cancelled_process_is_done_and_what_it_sent_arrives() {
+fn canceled_process_ends_and_its_pending_statement_runs() {
     let found = violation(run(explorer()
         .process("p", holder)
         .cancellable()
-        .without_contention()
+        .allow_no_contention()
         .at_end("the work is done", "SELECT n FROM job WHERE n = 0")
         .bounds(Bounds {
             cancels: 1,

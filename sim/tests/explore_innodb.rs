@@ -1,13 +1,13 @@
 //! Scenarios of steps on simulated MySQL and MariaDB: switches between two record locks of one statement.
 
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
-use rowlock_mysql::InnoDb;
-use rowlock_mysql::flavor::Flavour;
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
 use rowlock_scenarios::{Scenario, Source};
 use rowlock_sim::scenario::explorer;
 
-fn explore(flavour: Flavour, toml: &str) -> Exploration {
-    let database = if flavour.is_mariadb() {
+fn explore(flavor: Flavor, toml: &str) -> Exploration {
+    let database = if flavor.is_mariadb() {
         "mariadb"
     } else {
         "mysql"
@@ -17,7 +17,7 @@ fn explore(flavour: Flavour, toml: &str) -> Exploration {
     let scenario = scenario.unwrap_or_else(|error| panic!("{error}"));
     let explorer = explorer(
         &scenario.cases[0],
-        Box::new(InnoDb::new(flavour)),
+        Box::new(MySql::new(flavor)),
         &|_, _, _| None,
     );
     let explorer = explorer.expect("there is no actor");
@@ -63,13 +63,9 @@ at_most = 0
 ";
 
 #[test]
-fn two_updates_that_go_opposite_ways_deadlock_between_their_rows() {
-    for flavour in [
-        Flavour::MYSQL,
-        Flavour::MARIADB_10_11,
-        Flavour::MARIADB_11_8,
-    ] {
-        let found = explore(flavour, &format!("granularity = 'row'\n{TWO_UPDATES}"));
+fn updates_in_opposite_order_deadlock_at_row_granularity() {
+    for flavor in [Flavor::MYSQL, Flavor::MARIADB_10_11, Flavor::MARIADB_11_8] {
+        let found = explore(flavor, &format!("granularity = 'row'\n{TWO_UPDATES}"));
         let found = violation(found);
         let pauses = steps(&found);
         assert!(
@@ -77,7 +73,7 @@ fn two_updates_that_go_opposite_ways_deadlock_between_their_rows() {
             "{pauses:#?}"
         );
         // Neither waits for the other before it has a row: statement by statement nothing happens.
-        let found = explore(flavour, TWO_UPDATES);
+        let found = explore(flavor, TWO_UPDATES);
         assert_eq!(found.verdict, Verdict::Holds, "{:?}", found.counts);
     }
 }
@@ -117,20 +113,20 @@ sql = \"SELECT 1 WHERE IS_FREE_LOCK('held') = 0\"
 ";
 
 #[test]
-fn a_guard_of_two_counts_passes_if_a_row_comes_between_them() {
-    for flavour in [Flavour::MYSQL, Flavour::MARIADB_10_11] {
-        let found = explore(flavour, &format!("granularity = 'row'\n{TWO_COUNTS}"));
+fn two_count_guard_passes_if_a_row_is_inserted_between_the_counts() {
+    for flavor in [Flavor::MYSQL, Flavor::MARIADB_10_11] {
+        let found = explore(flavor, &format!("granularity = 'row'\n{TWO_COUNTS}"));
         let found = violation(found);
         let steps = steps(&found);
         let add = steps.iter().rposition(|step| step == "producer 1 affected");
         let check = steps.iter().rposition(|step| step == "guard 1 row (1)");
         assert!(add.is_some() && add < check, "{steps:#?}");
-        let found = explore(flavour, TWO_COUNTS);
+        let found = explore(flavor, TWO_COUNTS);
         assert_eq!(found.verdict, Verdict::Holds, "{:?}", found.counts);
     }
     // A count that is older than the row ends the statement.
     let found = explore(
-        Flavour::MARIADB_11_8,
+        Flavor::MARIADB_11_8,
         &format!("granularity = 'row'\n{TWO_COUNTS}"),
     );
     assert_eq!(found.verdict, Verdict::Holds, "{:?}", found.counts);
@@ -141,7 +137,7 @@ fn a_guard_of_two_counts_passes_if_a_row_comes_between_them() {
 #[test]
 fn statements_are_planned_for_the_schema_of_their_path() {
     let found = explore(
-        Flavour::MYSQL,
+        Flavor::MYSQL,
         "
 contention = 'none'
 bounds = { crashes = 1 }
@@ -167,9 +163,9 @@ sql = 'SELECT id FROM b WHERE v = 2'
 
 /// Who alters last, and who creates first, decides what the writer stores; nothing else tells the states before it apart.
 #[test]
-fn definitions_tell_states_apart() {
+fn schema_definitions_distinguish_states() {
     let found = explore(
-        Flavour::MYSQL,
+        Flavor::MYSQL,
         "
 contention = 'none'
 setup = '''

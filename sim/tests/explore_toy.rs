@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rowlock_explorer::Strategy;
 use rowlock_explorer::toy::{self, Mutant, Toy};
 use rowlock_explorer::{
-    Control, Detailed, ExploreError, Explorer, Inspect, Monitor, Random, Reductions, Remark, Seen,
-    Worker,
+    CommittedState, Control, DetailedExploration, ExploreError, Explorer, Monitor, MonitorResult,
+    Observation, Random, Reductions, Worker,
 };
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
@@ -24,11 +24,11 @@ fn workers(toy: Toy, n: usize, crashes: u32) -> Explorer {
             crashes,
             ..Bounds::default()
         })
-        .prompt_notice()
+        .detect_crashes_immediately()
         .reductions(Reductions::NONE)
 }
 
-fn run(explorer: Explorer) -> Detailed {
+fn run(explorer: Explorer) -> DetailedExploration {
     explorer
         .run_detailed(&mut |_| ControlFlow::Continue(()))
         .expect("the exploration can be carried out")
@@ -42,7 +42,7 @@ fn violation(exploration: Exploration) -> Violation {
 }
 
 #[test]
-fn states_and_transitions_are_those_of_the_plain_model() {
+fn counts_match_the_reference_model() {
     let cases = [
         // workers, rows, crashes, states, transitions
         (3, 2, 0, 199, 459),
@@ -151,35 +151,35 @@ impl Model {
     }
 }
 
-fn counts_as_the_model(workers_max: usize) {
+fn assert_counts_match_model(workers_max: usize) {
     for n in 3..=workers_max {
         for m in 2..=4u8 {
             for crashes in 0..=2 {
                 let found = workers(Toy::new(m), n, crashes).run();
                 let counts = found.expect("it can be explored").counts;
                 let model = Model::counts(n, usize::from(m), crashes);
-                let what = format!("({n},{m},{crashes})");
-                assert_eq!((counts.states, counts.transitions), model, "{what}");
+                let label = format!("({n},{m},{crashes})");
+                assert_eq!((counts.states, counts.transitions), model, "{label}");
             }
         }
     }
 }
 
 #[test]
-fn states_are_those_of_a_model_with_every_number_of_crashes() {
-    counts_as_the_model(if cfg!(debug_assertions) { 3 } else { 4 });
+fn counts_match_the_model_for_every_crash_bound() {
+    assert_counts_match_model(if cfg!(debug_assertions) { 3 } else { 4 });
 }
 
 #[test]
 #[ignore = "takes a minute in debug builds"]
-fn states_of_five_workers_are_those_of_a_model() {
+fn counts_match_the_model_for_five_workers() {
     assert_eq!(Model::counts(5, 4, 1), (228_126, 1_090_630));
     assert_eq!(Model::counts(5, 4, 2), (395_976, 2_195_980));
-    counts_as_the_model(5);
+    assert_counts_match_model(5);
 }
 
 #[test]
-fn code_is_polled_once_a_history() {
+fn code_is_polled_once_per_history() {
     // 1 start, 5 answers to the claim, 3 more for each of 4 rows, of which the last begins anew.
     let found = run(workers(Toy::new(4), 5, 0)).exploration;
     assert_eq!(found.counts.polls, 18);
@@ -211,25 +211,30 @@ impl Monitor for OneHolder {
         "one holder"
     }
 
-    fn start(&self) -> Self::State {
+    fn initial_state(&self) -> Self::State {
         Vec::new()
     }
 
-    fn see(&self, holders: &mut Self::State, seen: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
-        use rowlock_engine::database::Answer;
-        use rowlock_explorer::What;
+    fn observe(
+        &self,
+        holders: &mut Self::State,
+        seen: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        use rowlock_engine::database::Response;
+        use rowlock_explorer::ObservationKind;
         let Some(process) = seen.process else {
-            return Remark::Fine;
+            return MonitorResult::Ok;
         };
         if matches!(seen.choice, Choice::Crash(_)) {
             holders.retain(|(holder, _)| *holder != process.0);
         }
-        let What::Statement {
-            answer: Some(Answer::Exec(Ok(reply))),
+        let ObservationKind::Statement {
+            response: Some(Response::Exec(Ok(reply))),
             ..
-        } = seen.what
+        } = seen.kind
         else {
-            return Remark::Fine;
+            return MonitorResult::Ok;
         };
         if &*reply.tag == "SELECT"
             && let Some(row) = reply.scalar().and_then(rowlock_model::Value::as_int)
@@ -238,7 +243,7 @@ impl Monitor for OneHolder {
             holders.push((process.0, row));
             holders.sort_unstable();
             if other {
-                return Remark::Violated(format!("row {row} has two holders"));
+                return MonitorResult::Violated(format!("row {row} has two holders"));
             }
         }
         if &*reply.tag == "UPDATE" && reply.affected == 1 {
@@ -247,7 +252,7 @@ impl Monitor for OneHolder {
                 holders.retain(|(holder, _)| *holder != process.0);
             }
         }
-        Remark::Fine
+        MonitorResult::Ok
     }
 }
 
@@ -299,12 +304,17 @@ impl Monitor for BothRunning {
         "nobody resumes"
     }
 
-    fn start(&self) {}
+    fn initial_state(&self) {}
 
-    fn see(&self, (): &mut (), seen: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
+    fn observe(
+        &self,
+        (): &mut (),
+        seen: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
         match seen.choice {
-            Choice::Resume(_) => Remark::Violated(format!("{}", self.0)),
-            _ => Remark::Fine,
+            Choice::Resume(_) => MonitorResult::Violated(format!("{}", self.0)),
+            _ => MonitorResult::Ok,
         }
     }
 }
@@ -385,7 +395,7 @@ fn every_strategy_reaches_nearly_every_state_of_a_small_workload() {
 }
 
 #[test]
-fn a_schedule_is_replayed_and_an_impossible_one_refused() {
+fn feasible_schedule_is_replayed_and_infeasible_one_rejected() {
     let mutant = || workers(Toy::new(2).with(Mutant::ClaimIgnoresLocks), 2, 0).monitor(OneHolder);
     let found = violation(run(mutant()).exploration);
     let replayed = mutant().replay(&found.schedule).expect("it is possible");
@@ -409,7 +419,7 @@ fn a_nondeterministic_process_is_reported() {
         let mut session = worker.session();
         let even = CALLS.fetch_add(1, Ordering::Relaxed).is_multiple_of(2);
         let _ = session
-            .exec(if even { "claim" } else { "commit" }, &[])
+            .execute(if even { "claim" } else { "commit" }, &[])
             .await;
     };
     let error = Explorer::new(Toy::new(1))
@@ -428,7 +438,10 @@ fn a_nondeterministic_process_is_reported() {
 fn a_panic_is_a_violation_and_a_foreign_await_an_error() {
     let panics = |mut worker: Worker| async move {
         let mut session = worker.session();
-        let reply = session.exec("claim", &[]).await.expect("it is well-formed");
+        let reply = session
+            .execute("claim", &[])
+            .await
+            .expect("it is well-formed");
         assert!(reply.scalar().is_some(), "no job left");
     };
     let found = Explorer::new(Toy::new(1))
@@ -448,10 +461,10 @@ fn a_panic_is_a_violation_and_a_foreign_await_an_error() {
 }
 
 #[test]
-fn a_process_that_waits_for_ever_is_a_violation() {
+fn process_blocked_forever_is_a_violation() {
     let leaks = |mut worker: Worker| async move {
         let mut session = worker.session();
-        let _ = session.exec("claim", &[]).await;
+        let _ = session.execute("claim", &[]).await;
     };
     let toy = Toy::new(1).with(Mutant::ClaimWaits);
     let found = Explorer::new(toy).process("leaks", leaks).count(2).run();
@@ -461,11 +474,11 @@ fn a_process_that_waits_for_ever_is_a_violation() {
 }
 
 #[test]
-fn nothing_contended_is_vacuous() {
+fn no_contention_is_vacuous() {
     let alone = || Explorer::new(Toy::new(2)).steps("worker", (), toy::worker);
     let found = alone().run().expect("the exploration can be carried out");
     assert_eq!(found.verdict, Verdict::Vacuous("nothing contended".into()));
-    let found = alone().without_contention().run().expect("it can");
+    let found = alone().allow_no_contention().run().expect("it can");
     assert_eq!(found.verdict, Verdict::Holds);
 }
 
@@ -477,12 +490,12 @@ fn tasks_timers_and_notifications_of_one_process() {
     let process = |mut worker: Worker| async move {
         let host = worker.host.clone();
         let mut session = worker.session();
-        let claim = host.spawn(async move { session.exec("claim", &[]).await });
+        let claim = host.spawn(async move { session.execute("claim", &[]).await });
         let late = host
             .timeout(Duration::from_secs(1), claim.join())
             .await
             .is_err();
-        host.note("gave up", &[late.into()]);
+        host.emit("gave up", &[late.into()]);
         late.then_some(()).map_or(Ok::<(), ()>(()), |()| Ok(()))
     };
     let bounds = Bounds {
@@ -492,15 +505,15 @@ fn tasks_timers_and_notifications_of_one_process() {
     let found = Explorer::new(Toy::new(1))
         .process("p", process)
         .bounds(bounds)
-        .without_contention()
+        .allow_no_contention()
         .monitor(
-            rowlock_explorer::Watch::new("it gives up", |seen| match seen.what {
-                rowlock_explorer::What::Note { values, .. }
+            rowlock_explorer::FnMonitor::new("it gives up", |seen| match seen.kind {
+                rowlock_explorer::ObservationKind::Emitted { values, .. }
                     if values[0].as_bool() == Some(true) =>
                 {
-                    Remark::Happened
+                    MonitorResult::Happened
                 }
-                _ => Remark::Fine,
+                _ => MonitorResult::Ok,
             })
             .must_happen(),
         )

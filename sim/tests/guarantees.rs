@@ -5,8 +5,8 @@ use rowlock_engine::database::Engine;
 use rowlock_explorer::{Explorer, ProcessSpec, Worker};
 use rowlock_model::verdict::{Bounds, Limits, Verdict, Violation};
 use rowlock_model::{Guarantee, Isolation, Session as _};
-use rowlock_mysql::InnoDb;
-use rowlock_mysql::flavor::Flavour;
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
 use rowlock_postgres::Postgres;
 use rowlock_scenarios::anomaly::{self, Cell};
 use rowlock_sqlite::Sqlite;
@@ -21,8 +21,8 @@ fn process(
     let run = move |mut worker: Worker| async move {
         let mut session = worker.session();
         for statement in statements {
-            if session.exec(statement, &[]).await.is_err() {
-                let _ = session.exec("ROLLBACK", &[]).await;
+            if session.execute(statement, &[]).await.is_err() {
+                let _ = session.execute("ROLLBACK", &[]).await;
                 break;
             }
         }
@@ -41,8 +41,8 @@ fn explore<D: Engine + Clone>(
 ) -> Option<Box<Violation>> {
     let mut explorer = Explorer::new(db)
         .setup(TABLE)
-        .without_contention()
-        .may_hang();
+        .allow_no_contention()
+        .allow_blocked_forever();
     for (at, program) in programs.iter().enumerate() {
         explorer = process(explorer, &format!("p{}", at + 1), level, program);
     }
@@ -106,7 +106,7 @@ const ATOMIC: [&[&str]; 2] = [
     &["BEGIN", "UPDATE t SET v = v + 1 WHERE id = 1", "COMMIT"],
 ];
 
-fn serializable(
+fn is_serializable(
     db: impl Engine + Clone,
     level: Isolation,
     programs: &[&'static [&'static str]],
@@ -121,43 +121,47 @@ fn serializable(
 use Isolation::{ReadCommitted as Rc, RepeatableRead as Rr, Serializable as Ser};
 
 #[test]
-fn lost_updates_are_no_serial_runs() {
-    let postgres = |level| serializable(Postgres::default(), level, &LOST_UPDATE);
+fn lost_update_is_not_serializable() {
+    let postgres = |level| is_serializable(Postgres::default(), level, &LOST_UPDATE);
     assert!(!postgres(Rc));
     assert!(postgres(Rr));
     assert!(postgres(Ser));
-    for flavour in [Flavour::MYSQL, Flavour::MARIADB_10_11] {
-        let innodb = |level| serializable(InnoDb::new(flavour), level, &LOST_UPDATE);
+    for flavor in [Flavor::MYSQL, Flavor::MARIADB_10_11] {
+        let innodb = |level| is_serializable(MySql::new(flavor), level, &LOST_UPDATE);
         assert!(!innodb(Rc));
         assert!(!innodb(Rr));
         assert!(innodb(Ser));
     }
     // InnoDB of MariaDB 11.8 refuses to change what its snapshot does not see.
-    assert!(serializable(
-        InnoDb::new(Flavour::MARIADB_11_8),
+    assert!(is_serializable(
+        MySql::new(Flavor::MARIADB_11_8),
         Rr,
         &LOST_UPDATE
     ));
-    assert!(serializable(Sqlite::default(), Ser, &LOST_UPDATE));
+    assert!(is_serializable(Sqlite::default(), Ser, &LOST_UPDATE));
 }
 
 #[test]
-fn write_skew_is_no_serial_run() {
-    let postgres = |level| serializable(Postgres::default(), level, &WRITE_SKEW);
+fn write_skew_is_not_serializable() {
+    let postgres = |level| is_serializable(Postgres::default(), level, &WRITE_SKEW);
     assert!(!postgres(Rc));
     assert!(!postgres(Rr));
     assert!(postgres(Ser));
-    let innodb = |level| serializable(InnoDb::new(Flavour::MYSQL), level, &WRITE_SKEW);
+    let innodb = |level| is_serializable(MySql::new(Flavor::MYSQL), level, &WRITE_SKEW);
     assert!(!innodb(Rr));
     assert!(innodb(Ser));
-    assert!(serializable(Sqlite::default().with_log(), Ser, &WRITE_SKEW));
+    assert!(is_serializable(
+        Sqlite::default().with_wal(),
+        Ser,
+        &WRITE_SKEW
+    ));
 }
 
 #[test]
-fn a_read_only_transaction_can_show_what_nobody_else_does() {
-    let postgres = |level| serializable(Postgres::default(), level, &READ_ONLY);
+fn read_only_transaction_anomaly_is_found() {
+    let postgres = |level| is_serializable(Postgres::default(), level, &READ_ONLY);
     // Without the reader two orders are left, and both are serial.
-    assert!(serializable(Postgres::default(), Rr, &READ_ONLY[..2]));
+    assert!(is_serializable(Postgres::default(), Rr, &READ_ONLY[..2]));
     assert!(!postgres(Rr));
     assert!(postgres(Ser));
 }
@@ -165,14 +169,14 @@ fn a_read_only_transaction_can_show_what_nobody_else_does() {
 #[test]
 fn atomic_statements_are_serial() {
     for level in [Rc, Rr, Ser] {
-        assert!(serializable(Postgres::default(), level, &ATOMIC));
-        assert!(serializable(InnoDb::new(Flavour::MYSQL), level, &ATOMIC));
+        assert!(is_serializable(Postgres::default(), level, &ATOMIC));
+        assert!(is_serializable(MySql::new(Flavor::MYSQL), level, &ATOMIC));
     }
-    assert!(serializable(Sqlite::default(), Ser, &ATOMIC));
+    assert!(is_serializable(Sqlite::default(), Ser, &ATOMIC));
 }
 
 #[test]
-fn a_serial_violation_says_what_differs() {
+fn serializability_violation_explains_the_difference() {
     let found = explore(
         Postgres::default(),
         Rc,
@@ -196,7 +200,7 @@ fn a_serial_violation_says_what_differs() {
 }
 
 #[test]
-fn who_is_done_leaves_nothing_behind() {
+fn finished_process_must_release_its_resources() {
     let leak = |db: Postgres, program: &'static [&'static str]| {
         explore(db, Rc, &[program], &[Guarantee::NoLeak]).map(|violation| violation.detail)
     };
@@ -229,7 +233,7 @@ fn who_is_done_leaves_nothing_behind() {
         None
     );
     let innodb = explore(
-        InnoDb::new(Flavour::MYSQL),
+        MySql::new(Flavor::MYSQL),
         Rr,
         &[&["SELECT GET_LOCK('a', 1)"]],
         &[Guarantee::NoLeak],
@@ -242,13 +246,13 @@ fn who_is_done_leaves_nothing_behind() {
 
 /// Whoever closes a session, or loses it, leaves nothing behind: the server ends it.
 #[test]
-fn who_is_gone_leaves_nothing_behind() {
+fn closed_or_lost_session_leaks_nothing() {
     fn leaks<D: Engine + Clone>(db: D) -> Verdict {
         let run = |mut worker: Worker| async move {
             let mut session = worker.session();
-            let _ = session.exec("BEGIN", &[]).await;
+            let _ = session.execute("BEGIN", &[]).await;
             let sql = "UPDATE t SET v = 1 WHERE id = 1";
-            if session.exec(sql, &[]).await.is_ok() {
+            if session.execute(sql, &[]).await.is_ok() {
                 let _ = session.close().await;
             }
         };
@@ -257,18 +261,18 @@ fn who_is_gone_leaves_nothing_behind() {
             kills: 1,
             ..Bounds::default()
         };
-        let explorer = Explorer::new(db).setup(TABLE).without_contention();
+        let explorer = Explorer::new(db).setup(TABLE).allow_no_contention();
         let explorer = explorer.process("p", run).bounds(bounds);
         let explored = explorer.guarantee(Guarantee::NoLeak).run();
         explored.expect("it can be explored").verdict
     }
     assert_eq!(leaks(Postgres::default()), Verdict::Holds);
-    assert_eq!(leaks(InnoDb::new(Flavour::MYSQL)), Verdict::Holds);
+    assert_eq!(leaks(MySql::new(Flavor::MYSQL)), Verdict::Holds);
     assert_eq!(leaks(Sqlite::default()), Verdict::Holds);
 }
 
 /// What is found of this anomaly on a database, whatever the order of statements.
-fn found<D: Engine + Clone>(
+fn find_anomaly<D: Engine + Clone>(
     db: D,
     level: Isolation,
     programs: &[&'static [&'static str]],
@@ -279,7 +283,7 @@ fn found<D: Engine + Clone>(
 
 #[test]
 fn anomalies_have_their_names() {
-    let postgres = |level, programs| found(Postgres::default(), level, programs);
+    let postgres = |level, programs| find_anomaly(Postgres::default(), level, programs);
     assert_eq!(postgres(Rc, &LOST_UPDATE).as_deref(), Some("no G-single"));
     assert_eq!(postgres(Rr, &LOST_UPDATE), None);
     assert_eq!(postgres(Rr, &WRITE_SKEW).as_deref(), Some("no G2-item"));
@@ -350,7 +354,10 @@ fn a_cycle_is_shown_with_its_statements() {
 }
 
 /// The programs of a script of the matrix, one a session.
-fn programs(anomaly: &anomaly::Anomaly, level: &anomaly::Level) -> Vec<&'static [&'static str]> {
+fn programs(
+    anomaly: &anomaly::Anomaly,
+    level: &anomaly::SessionSettings,
+) -> Vec<&'static [&'static str]> {
     let mut sessions: Vec<(&str, Vec<&'static str>)> = Vec::new();
     for line in anomaly.script.lines() {
         let (name, sql) = line.split_once(": ").expect("a line names its session");
@@ -367,7 +374,7 @@ fn programs(anomaly: &anomaly::Anomaly, level: &anomaly::Level) -> Vec<&'static 
 }
 
 /// What the anomaly of a script is by Adya.
-fn kinds(name: &str) -> &'static [Guarantee] {
+fn anomaly_guarantees(name: &str) -> &'static [Guarantee] {
     match name {
         "G0" => &[Guarantee::NoG0],
         "G1a" => &[Guarantee::NoG1a],
@@ -397,22 +404,22 @@ fn kinds(name: &str) -> &'static [Guarantee] {
 }
 
 /// Compares the cells of the matrix that pass with what is found by exploring their scripts.
-fn compare(wanted: impl Fn(&Cell) -> bool) -> (usize, Vec<String>) {
+fn compare(filter: impl Fn(&Cell) -> bool) -> (usize, Vec<String>) {
     let anomalies = anomaly::parse(include_str!("anomalies/anomalies.toml")).expect("anomalies");
     let cells = Cell::parse(include_str!("anomalies/matrix.tsv")).expect("a matrix");
     let (mut count, mut different) = (0, Vec::new());
-    for cell in cells.iter().filter(|cell| wanted(cell)) {
+    for cell in cells.iter().filter(|cell| filter(cell)) {
         let anomaly = anomalies
             .iter()
             .find(|a| a.name == cell.anomaly)
             .expect("a script");
-        let level = cell.conditions().expect("a known level");
+        let level = cell.settings().expect("a known level");
         let programs = programs(anomaly, &level);
         let run = |explorer: Option<Box<Violation>>| explorer.map(|violation| violation.property);
-        let kinds = kinds(&cell.anomaly);
+        let kinds = anomaly_guarantees(&cell.anomaly);
         let found = match (&*cell.engine, &*cell.version) {
             ("SQLite", _) if cell.level.starts_with("WAL") => run(explore_cell(
-                Sqlite::default().with_log(),
+                Sqlite::default().with_wal(),
                 anomaly,
                 &level,
                 &programs,
@@ -426,19 +433,19 @@ fn compare(wanted: impl Fn(&Cell) -> bool) -> (usize, Vec<String>) {
                 kinds,
             )),
             ("MySQL", _) => run(explore_cell(
-                InnoDb::new(Flavour::MYSQL),
+                MySql::new(Flavor::MYSQL),
                 anomaly,
                 &level,
                 &programs,
                 kinds,
             )),
             (_, version) => {
-                let flavour = match version.starts_with("10.11.") {
-                    true => Flavour::MARIADB_10_11,
-                    false => Flavour::MARIADB_11_8,
+                let flavor = match version.starts_with("10.11.") {
+                    true => Flavor::MARIADB_10_11,
+                    false => Flavor::MARIADB_11_8,
                 };
                 run(explore_cell(
-                    InnoDb::new(flavour),
+                    MySql::new(flavor),
                     anomaly,
                     &level,
                     &programs,
@@ -466,14 +473,14 @@ fn compare(wanted: impl Fn(&Cell) -> bool) -> (usize, Vec<String>) {
 fn explore_cell<D: Engine + Clone>(
     db: D,
     anomaly: &anomaly::Anomaly,
-    level: &anomaly::Level,
+    level: &anomaly::SessionSettings,
     programs: &[&'static [&'static str]],
     guarantees: &[Guarantee],
 ) -> Option<Box<Violation>> {
     let mut explorer = Explorer::new(db)
         .setup(&*anomaly.setup)
-        .without_contention()
-        .may_hang()
+        .allow_no_contention()
+        .allow_blocked_forever()
         .limits(Limits {
             states: 200_000,
             ..Limits::default()
@@ -482,8 +489,8 @@ fn explore_cell<D: Engine + Clone>(
         let run = move |mut worker: Worker| async move {
             let mut session = worker.session();
             for statement in program {
-                if session.exec(statement, &[]).await.is_err() {
-                    let _ = session.exec("rollback", &[]).await;
+                if session.execute(statement, &[]).await.is_err() {
+                    let _ = session.execute("rollback", &[]).await;
                     break;
                 }
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::innodb::{Outcome, Server, Target, report, result_text};
 use rowlock_engine::database::Database;
-use rowlock_mysql::session::state::Waiting;
+use rowlock_mysql::session::state::WaitReason;
 
 #[derive(Default)]
 struct Experiment {
@@ -48,7 +48,7 @@ fn parse(text: &str) -> Vec<Experiment> {
 }
 
 /// Row numbers of tables without a key differ from server to server.
-fn mask_row_numbers(locks: &str) -> String {
+fn mask_row_ids(locks: &str) -> String {
     let mask = |field: &str| {
         let digits = field.strip_prefix("0x").unwrap_or(field);
         let is_number = digits.len() == 12 && digits.chars().all(|c| c.is_ascii_hexdigit());
@@ -67,14 +67,14 @@ fn mask_row_numbers(locks: &str) -> String {
     parts.join(" | ")
 }
 
-struct Run {
+struct ScriptRunner {
     server: Server,
     events: Vec<String>,
     /// What each session answered last.
     last: BTreeMap<String, String>,
 }
 
-impl Run {
+impl ScriptRunner {
     /// Lets sessions go on; they are listed by name, as in the transcripts.
     fn settle(&mut self, how: &str) {
         let mut events = Vec::new();
@@ -92,22 +92,22 @@ impl Run {
 
     fn blocked(&self, name: &str) -> String {
         let session = self.server.sessions[name];
-        match self.server.db.waits_for(session) {
-            Some(Waiting::Row) => {
-                let blockers = self.server.db.shown_blockers(session);
+        match self.server.db.wait_reason(session) {
+            Some(WaitReason::Row) => {
+                let blockers = self.server.db.reported_blockers(session);
                 let mut names: Vec<String> =
                     blockers.iter().map(|s| self.server.name(*s)).collect();
                 names.sort();
                 format!("row {}", names.join(","))
             }
-            Some(Waiting::Metadata) if self.server.db.flavour().is_mariadb() => {
+            Some(WaitReason::Metadata) if self.server.db.flavor().is_mariadb() => {
                 "Waiting for table metadata lock".to_owned()
             }
-            Some(Waiting::Metadata) => "TABLE".to_owned(),
-            Some(Waiting::UserLock) if self.server.db.flavour().is_mariadb() => {
+            Some(WaitReason::Metadata) => "TABLE".to_owned(),
+            Some(WaitReason::UserLock) if self.server.db.flavor().is_mariadb() => {
                 "User lock".to_owned()
             }
-            Some(Waiting::UserLock) => "USER LEVEL LOCK".to_owned(),
+            Some(WaitReason::UserLock) => "USER LEVEL LOCK".to_owned(),
             other => format!("{other:?}"),
         }
     }
@@ -119,7 +119,7 @@ impl Run {
             if !self.server.db.is_busy(session) {
                 continue;
             }
-            let blockers = self.server.db.shown_blockers(session);
+            let blockers = self.server.db.reported_blockers(session);
             let mut names: Vec<String> = blockers.iter().map(|s| self.server.name(*s)).collect();
             names.sort();
             waits.push(format!("{name} row {}", names.join(",")));
@@ -128,12 +128,12 @@ impl Run {
     }
 
     fn step(&mut self, line: &str) {
-        let (who, what) = line.split_once(':').expect("session: statement");
-        let what = what.trim();
-        match who {
+        let (actor, argument) = line.split_once(':').expect("session: statement");
+        let argument = argument.trim();
+        match actor {
             "LOCKS" => {
-                let of = (!what.is_empty()).then_some(what);
-                let locks = mask_row_numbers(&self.server.locks(of));
+                let of = (!argument.is_empty()).then_some(argument);
+                let locks = mask_row_ids(&self.server.locks(of));
                 self.events
                     .push(format!("locks {locks}").trim_end().to_owned());
             }
@@ -142,25 +142,25 @@ impl Run {
                 self.events.push(format!("waits {waits}"));
             }
             "SLEEP" => {
-                let seconds: f64 = what.parse().expect("seconds");
+                let seconds: f64 = argument.parse().expect("seconds");
                 let now = self.server.db.now_micros();
                 self.server.db.set_now_micros(now + (seconds * 1e6) as i64);
                 self.settle("");
             }
             "WAITDONE" => {
-                let text = self.last.get(what).cloned().unwrap_or_default();
-                self.events.push(format!("{what} done {text}"));
+                let text = self.last.get(argument).cloned().unwrap_or_default();
+                self.events.push(format!("{argument} done {text}"));
             }
             "CLOSE" => {
-                let session = self.server.sessions[what];
+                let session = self.server.sessions[argument];
                 self.server.db.terminate(session);
-                self.events.push(format!("{what} disconnects"));
+                self.events.push(format!("{argument} disconnects"));
                 self.settle("");
             }
             "KILL" => {
-                let (query, name) = match what.strip_prefix('Q') {
+                let (query, name) = match argument.strip_prefix('Q') {
                     Some(name) => ("query ", name),
-                    None => ("", what),
+                    None => ("", argument),
                 };
                 let admin = self.server.session("ADM");
                 // Connections are numbered in the order in which they were made.
@@ -171,12 +171,12 @@ impl Run {
                 let first = reply.rows[0][0].as_int().expect("it is a number") - i64::from(admin.0);
                 let id = first + i64::from(self.server.sessions[name].0);
                 self.server.send(admin, &format!("kill {query}{id}"));
-                self.events.push(format!("KILL {what}"));
+                self.events.push(format!("KILL {argument}"));
                 self.settle("last");
             }
             "ADM" => {
                 let admin = self.server.session("ADM");
-                if let Outcome::Done(Ok(reply)) = self.server.send(admin, what) {
+                if let Outcome::Done(Ok(reply)) = self.server.send(admin, argument) {
                     self.events
                         .push(format!("ADM {}", crate::innodb::rows_text(&reply)));
                 }
@@ -187,7 +187,7 @@ impl Run {
                     self.events.push(format!("{name} skipped"));
                     return;
                 }
-                match self.server.send(session, what) {
+                match self.server.send(session, argument) {
                     Outcome::Done(result) => {
                         let text = result_text(&result, self.server.db.reported_id(session));
                         self.events.push(format!("{name} {text}"));
@@ -223,7 +223,7 @@ fn run(experiment: &Experiment, target: &Target, picks: &[usize]) -> (Vec<String
     server.setup(&setup);
     server.inits.clone_from(&experiment.init);
     server.picks = picks.to_vec();
-    let mut run = Run {
+    let mut run = ScriptRunner {
         server,
         events: Vec::new(),
         last: BTreeMap::new(),
@@ -332,7 +332,7 @@ fn compare(experiment: &Experiment, target: &Target, events: &[String]) -> Resul
 }
 
 /// Compares each transcript whose name has the text of the variable `ROW`; how many there were, and the differences.
-fn differing(experiments: &[Experiment]) -> (usize, Vec<(String, String)>) {
+fn find_differences(experiments: &[Experiment]) -> (usize, Vec<(String, String)>) {
     let filter = std::env::var("ROW").unwrap_or_default();
     let mut failed = Vec::new();
     let mut total = 0;
@@ -358,8 +358,8 @@ fn differing(experiments: &[Experiment]) -> (usize, Vec<(String, String)>) {
 }
 
 #[test]
-fn sessions_meet_as_on_the_servers() {
-    let (total, failed) = differing(&parse(include_str!("innodb/experiments.txt")));
+fn concurrent_sessions_match_the_servers() {
+    let (total, failed) = find_differences(&parse(include_str!("innodb/experiments.txt")));
     let filtered = std::env::var_os("ROW").is_some();
     assert!(filtered || total == 649);
     let list = (!filtered).then_some("experiments-differs.txt");
@@ -368,8 +368,8 @@ fn sessions_meet_as_on_the_servers() {
 
 /// Scripts of `innodb/sessions.py`: rules found since, and random programs.
 #[test]
-fn random_sessions_meet_as_on_the_servers() {
-    let (total, failed) = differing(&parse(include_str!("innodb/sessions.txt")));
+fn random_sessions_match_the_servers() {
+    let (total, failed) = find_differences(&parse(include_str!("innodb/sessions.txt")));
     let filtered = std::env::var_os("ROW").is_some();
     let list = (!filtered).then_some("sessions-differs.txt");
     report("transcripts of random sessions", total, &failed, list);
@@ -378,9 +378,9 @@ fn random_sessions_meet_as_on_the_servers() {
 /// Scripts that were run elsewhere (`innodb/sessions.py`).
 #[test]
 #[ignore = "compares the file that ROWS names"]
-fn scripts_of_a_file() {
+fn external_transcripts_match() {
     let path = std::env::var("ROWS").expect("ROWS=file");
     let text = std::fs::read_to_string(path).expect("the file is readable");
-    let (total, failed) = differing(&parse(&text));
+    let (total, failed) = find_differences(&parse(&text));
     report("transcripts", total, &failed, None);
 }

@@ -92,7 +92,7 @@ fn run(fixtures: &BTreeMap<String, Vec<String>>, row: &Row) -> Result<(), String
 }
 
 #[test]
-fn statements_lock_what_they_lock_on_the_servers() {
+fn statement_locks_match_the_servers() {
     let filter = std::env::var("ROW").unwrap_or_default();
     let (fixtures, rows) = parse(include_str!("innodb/footprints.txt"));
     let rows: Vec<Row> = rows
@@ -113,9 +113,9 @@ fn statements_lock_what_they_lock_on_the_servers() {
 
 /// Rows of random statements (`innodb/observe.py`). Those that differ are listed, each with a reason.
 #[test]
-fn random_statements_lock_what_they_lock_on_the_servers() {
+fn random_statement_locks_match_the_servers() {
     let (fixtures, rows) = parse(include_str!("innodb/random.txt"));
-    let failed = differing(&fixtures, &rows);
+    let failed = find_differences(&fixtures, &rows);
     report(
         "random footprints",
         rows.len(),
@@ -126,9 +126,9 @@ fn random_statements_lock_what_they_lock_on_the_servers() {
 
 /// Kinds of conditions with kinds of statements (`innodb/grid.py`).
 #[test]
-fn every_kind_of_condition_locks_what_it_locks_on_the_servers() {
+fn locks_of_every_predicate_kind_match_the_servers() {
     let (fixtures, rows) = parse(include_str!("innodb/grid.txt"));
-    let failed = differing(&fixtures, &rows);
+    let failed = find_differences(&fixtures, &rows);
     report(
         "footprints of the grid",
         rows.len(),
@@ -139,9 +139,9 @@ fn every_kind_of_condition_locks_what_it_locks_on_the_servers() {
 
 /// Rows of statements that the planner treats in a special way: `innodb/planned.txt`.
 #[test]
-fn planned_statements_lock_what_they_lock_on_the_servers() {
+fn optimized_statement_locks_match_the_servers() {
     let (fixtures, rows) = parse(include_str!("innodb/planned.txt"));
-    let failed = differing(&fixtures, &rows);
+    let failed = find_differences(&fixtures, &rows);
     report(
         "planned footprints",
         rows.len(),
@@ -150,7 +150,10 @@ fn planned_statements_lock_what_they_lock_on_the_servers() {
     );
 }
 
-fn differing(fixtures: &BTreeMap<String, Vec<String>>, rows: &[Row]) -> Vec<(String, String)> {
+fn find_differences(
+    fixtures: &BTreeMap<String, Vec<String>>,
+    rows: &[Row],
+) -> Vec<(String, String)> {
     let compared = rows.iter().filter_map(|row| {
         let difference = run(fixtures, row).err()?;
         let name = format!("{} {}: {}", row.target, row.fixture, row.sql);
@@ -163,10 +166,10 @@ fn differing(fixtures: &BTreeMap<String, Vec<String>>, rows: &[Row]) -> Vec<(Str
 /// adds a set-up.
 #[test]
 #[ignore = "compares the file that ROWS names"]
-fn rows_of_a_file() {
+fn external_rows_match() {
     let path = std::env::var("ROWS").expect("ROWS=file");
     let text = std::fs::read_to_string(path).expect("the file is readable");
     let (fixtures, rows) = parse(&text);
-    let failed = differing(&fixtures, &rows);
+    let failed = find_differences(&fixtures, &rows);
     report("footprints", rows.len(), &failed, None);
 }

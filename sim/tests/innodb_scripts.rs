@@ -18,20 +18,20 @@ use std::error::Error;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use crate::innodb::{Outcome, Server, Target, answer_text};
+use crate::innodb::{Outcome, Server, Target, response_text};
 use goldenscript::{Command, Context, Runner};
 use rowlock_engine::database::Configure;
 use rowlock_engine::database::Database;
 use rowlock_model::schedule::SessionId;
 
-struct Scripted(Server);
+struct ScriptRunner(Server);
 
-impl Scripted {
+impl ScriptRunner {
     fn outcome(&self, session: SessionId, outcome: Outcome) -> String {
         match outcome {
-            Outcome::Done(result) => answer_text(&self.0, session, &result) + "\n",
+            Outcome::Done(result) => response_text(&self.0, session, &result) + "\n",
             Outcome::Blocked => {
-                let blockers = self.0.db.shown_blockers(session);
+                let blockers = self.0.db.reported_blockers(session);
                 let names: Vec<String> = blockers.iter().map(|s| self.0.name(*s)).collect();
                 format!("waits for {}\n", names.join(", "))
             }
@@ -41,7 +41,7 @@ impl Scripted {
 
     fn settle(&mut self, output: &mut String) {
         for (session, result) in self.0.settle() {
-            let text = answer_text(&self.0, session, &result);
+            let text = response_text(&self.0, session, &result);
             let _ = writeln!(output, "{} goes on: {text}", self.0.name(session));
         }
         for (session, before) in std::mem::take(&mut self.0.paused) {
@@ -50,7 +50,7 @@ impl Scripted {
     }
 }
 
-impl Runner for Scripted {
+impl Runner for ScriptRunner {
     type Command = Command;
 
     fn run(&mut self, command: &Command, context: &Context) -> Result<String, Box<dyn Error>> {
@@ -94,7 +94,7 @@ impl Runner for Scripted {
                 self.0.db.terminate(session);
                 self.settle(&mut output);
             }
-            "found-rows" => self.0.db.count_found_rows(true),
+            "found-rows" => self.0.db.set_found_rows(true),
             "locks" => output = self.0.locks(None).replace(" | ", "\n"),
             other => return Err(format!("unknown command {other}").into()),
         }
@@ -103,7 +103,7 @@ impl Runner for Scripted {
     }
 }
 
-fn run_folder(folder: &str, target: &str) {
+fn run_directory(folder: &str, target: &str) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/scripts")
         .join(folder);
@@ -122,7 +122,7 @@ fn run_folder(folder: &str, target: &str) {
     scripts.sort();
     assert!(!scripts.is_empty(), "there are no scripts");
     for script in scripts {
-        let mut server = Scripted(Server::new(&Target::parse(target)));
+        let mut server = ScriptRunner(Server::new(&Target::parse(target)));
         if let Err(error) = goldenscript::run(&mut server, &script) {
             panic!("{}: {error}", script.display());
         }
@@ -131,10 +131,10 @@ fn run_folder(folder: &str, target: &str) {
 
 #[test]
 fn mysql() {
-    run_folder("mysql", "mysql-9.7@rr");
+    run_directory("mysql", "mysql-9.7@rr");
 }
 
 #[test]
 fn mariadb() {
-    run_folder("mariadb", "mariadb-10.11@rr");
+    run_directory("mariadb", "mariadb-10.11@rr");
 }

@@ -11,8 +11,8 @@ use std::process::{Command, ExitCode};
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use rowlock_scenarios::Source;
-use rowlock_scenarios::spec::{self, Ending, Expected, Spec};
-use rowlock_sim::spec_harness::SimBench;
+use rowlock_scenarios::spec::{self, Expected, PermutationStatus, Spec};
+use rowlock_sim::spec_harness::SimSpecHarness;
 
 const TIERS: &str = include_str!("isolation_suite/tiers.txt");
 
@@ -27,23 +27,23 @@ fn main() -> ExitCode {
     let suite = if arguments.list {
         Err("not needed".to_owned())
     } else {
-        suite()
+        fetch_suite()
     };
     let required = std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|v| v != "0");
     let mut trials = Vec::new();
-    for (name, permutations) in listed() {
+    for (name, permutations) in listed_permutations() {
         let suite = suite.clone();
         let ignored = (suite.is_err() && !required)
             || (cfg!(debug_assertions) && SLOW.contains(&name.as_str()));
         let title = format!("isolation::{name}");
-        let trial = Trial::test(title, move || one(&suite?, &name, &permutations));
+        let trial = Trial::test(title, move || run_spec(&suite?, &name, &permutations));
         trials.push(trial.with_ignored_flag(ignored));
     }
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
 /// The permutations of each spec that are listed.
-fn listed() -> BTreeMap<String, Vec<usize>> {
+fn listed_permutations() -> BTreeMap<String, Vec<usize>> {
     let mut listed: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for line in TIERS.lines().filter(|line| !line.starts_with('#')) {
         let mut words = line.split(' ').skip(1);
@@ -59,7 +59,7 @@ fn listed() -> BTreeMap<String, Vec<usize>> {
 }
 
 /// The directory of the suite, fetched if it is not there yet.
-fn suite() -> Result<PathBuf, String> {
+fn fetch_suite() -> Result<PathBuf, String> {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("isolation-suite");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/isolation_suite/fetch.sh");
     let output = Command::new(&script).arg(&target).output();
@@ -73,7 +73,7 @@ fn suite() -> Result<PathBuf, String> {
     }
 }
 
-fn one(suite: &Path, name: &str, permutations: &[usize]) -> Result<(), Failed> {
+fn run_spec(suite: &Path, name: &str, permutations: &[usize]) -> Result<(), Failed> {
     let path = suite.join(format!("specs/{name}.spec"));
     let spec = Spec::parse(&Source::new(
         path.display().to_string(),
@@ -86,17 +86,23 @@ fn one(suite: &Path, name: &str, permutations: &[usize]) -> Result<(), Failed> {
         outputs: files.collect(),
     };
     let mut runs = Vec::new();
-    let wanted = |number: usize| permutations.contains(&number);
-    spec::run(&spec, name, &mut SimBench::new(None), wanted, |run| {
-        runs.push(run);
-    })?;
+    let is_selected = |number: usize| permutations.contains(&number);
+    spec::run(
+        &spec,
+        name,
+        &mut SimSpecHarness::new(None),
+        is_selected,
+        |run| {
+            runs.push(run);
+        },
+    )?;
     let outputs: Vec<(usize, &str)> = runs.iter().map(|r| (r.number, r.output.as_str())).collect();
-    let differences = expected.compare(&spec.head(), &outputs);
+    let differences = expected.compare(&spec.header(), &outputs);
     let must_be_equal = EQUAL.lines().any(|line| line == name);
     for (run, difference) in runs.iter().zip(&differences) {
-        match (&run.ending, difference) {
-            (Ending::Complete, None) => {}
-            (Ending::Unsupported(_), _) if !must_be_equal => {}
+        match (&run.status, difference) {
+            (PermutationStatus::Complete, None) => {}
+            (PermutationStatus::Unsupported(_), _) if !must_be_equal => {}
             (ending, difference) => {
                 return Err(
                     format!("permutation {}: {ending:?}, {difference:#?}", run.number).into(),

@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, ErrorClass, Row, Value};
 use rowlock_sql_postgres::parse::{self, StatementKind};
+use rowlock_sql_postgres::plan::bind;
 use rowlock_sql_postgres::plan::catalog::{
     Catalog, EnumType, ForeignKey, Relation, RelationId, Sequence, Table, VirtualTable,
 };
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::expr::{Host, HostFunction, Scope, SystemColumn, eval};
-use rowlock_sql_postgres::plan::lower;
 use rowlock_sql_postgres::plan::query::{Body, SubPlan};
 use rowlock_sql_postgres::plan::types::{EnumId, Type, output};
 use rowlock_sql_postgres::plan::{Plan, PlanKind};
@@ -128,10 +128,15 @@ impl Host for Schema {
     fn call(&mut self, function: HostFunction, _: &[Value]) -> Result<Value, DbError> {
         Err(DbError::unsupported(format!("{function:?}"), None))
     }
-    fn rows(&mut self, _: &SubPlan, _: &Scope<'_>) -> Result<Arc<[Row]>, DbError> {
+    fn subquery_rows(&mut self, _: &SubPlan, _: &Scope<'_>) -> Result<Arc<[Row]>, DbError> {
         Err(DbError::unsupported("a sub-select", None))
     }
-    fn system(&mut self, _: SystemColumn, _: usize, _: &Scope<'_>) -> Result<Value, DbError> {
+    fn read_system_column(
+        &mut self,
+        _: SystemColumn,
+        _: usize,
+        _: &Scope<'_>,
+    ) -> Result<Value, DbError> {
         Err(DbError::unsupported("a system column", None))
     }
 }
@@ -141,24 +146,24 @@ fn plan(text: &str, schema: &Schema) -> Result<Option<Plan>, DbError> {
     let mut last = None;
     for statement in parse::parse(text, Dialect::Postgres)? {
         if let StatementKind::Data(_) = statement.kind {
-            last = Some(lower(&statement, schema, &[])?);
+            last = Some(bind(&statement, schema, &[])?);
         }
     }
     Ok(last)
 }
 
 /// A result in the form of the files.
-fn shown(result: Result<String, DbError>) -> String {
+fn format_result(result: Result<String, DbError>) -> String {
     match result {
         Ok(text) => format!("= {text}"),
         Err(error) => {
-            let place = error.position.map_or(String::new(), |p| format!(" @{p}"));
-            format!("! {} {}{place}", error.code, error.message)
+            let position = error.position.map_or(String::new(), |p| format!(" @{p}"));
+            format!("! {} {}{position}", error.code, error.message)
         }
     }
 }
 
-fn value_of(expression: &str) -> Result<String, DbError> {
+fn evaluate(expression: &str) -> Result<String, DbError> {
     let mut host = Schema::default();
     let Some(plan) = plan(&format!("SELECT {expression}"), &host)? else {
         panic!("no statement");
@@ -181,7 +186,7 @@ fn value_of(expression: &str) -> Result<String, DbError> {
 
 /// Goes through a file of subjects and indented answers. What we refuse must be listed as refused;
 /// a leading `~` there allows another message and place for the same code.
-fn compare(file: &str, refused: &[&str], answer: impl Fn(&str) -> String) {
+fn compare(file: &str, unsupported: &[&str], run: impl Fn(&str) -> String) {
     let mut subject = "";
     let mut compared = 0;
     let mut wrong = Vec::new();
@@ -194,10 +199,13 @@ fn compare(file: &str, refused: &[&str], answer: impl Fn(&str) -> String) {
             continue;
         };
         compared += 1;
-        let got = answer(subject);
+        let got = run(subject);
         let same_code = got.get(..7) == expected.get(..7);
-        let excused = refused.contains(&subject) && got.starts_with("! unsupported")
-            || same_code && refused.iter().any(|r| r.strip_prefix('~') == Some(subject));
+        let excused = unsupported.contains(&subject) && got.starts_with("! unsupported")
+            || same_code
+                && unsupported
+                    .iter()
+                    .any(|r| r.strip_prefix('~') == Some(subject));
         if got != expected && !excused {
             wrong.push(format!(
                 "{subject}\n    server    {expected}\n    simulator {got}"
@@ -214,8 +222,8 @@ fn compare(file: &str, refused: &[&str], answer: impl Fn(&str) -> String) {
 }
 
 #[test]
-fn expressions_are_those_of_postgresql() {
-    let refused = [
+fn expressions_match_postgresql() {
+    let unsupported = [
         "power(2, 0.5)",
         "json_build_array(1, 'x'::text, null, 2.0::float8, now() is null)",
         "jsonb_build_object('a')",
@@ -234,13 +242,13 @@ fn expressions_are_those_of_postgresql() {
     ];
     compare(
         include_str!("lowering/expressions.txt"),
-        &refused,
-        |expression| shown(value_of(expression)),
+        &unsupported,
+        |expression| format_result(evaluate(expression)),
     );
 }
 
 #[test]
-fn analysis_is_that_of_postgresql() {
+fn parse_analysis_matches_postgresql() {
     let file = include_str!("lowering/statements.txt");
     let mut schema = Schema::default();
     for setup in file.lines().filter_map(|l| l.strip_prefix("setup ")) {
@@ -253,9 +261,9 @@ fn analysis_is_that_of_postgresql() {
         }
     }
     // A backtick is an operator for the server; the error comes one token later.
-    let refused = ["~SELECT `id` FROM job"];
-    compare(file, &refused, |statement| {
-        shown(plan(statement, &schema).map(|plan| {
+    let unsupported = ["~SELECT `id` FROM job"];
+    compare(file, &unsupported, |statement| {
+        format_result(plan(statement, &schema).map(|plan| {
             let plan = plan.expect("a data statement");
             let enumeration = |ty: Type| match ty {
                 Type::Enum(_) => "mood",
@@ -272,7 +280,7 @@ fn analysis_is_that_of_postgresql() {
 }
 
 #[test]
-fn programs_of_known_bugs_lower() {
+fn programs_of_known_bugs_bind() {
     let file = include_str!("lowering/programs.txt");
     for block in file.split("\n\n").filter(|b| !b.trim().is_empty()) {
         let mut schema = Schema::default();

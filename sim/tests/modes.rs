@@ -17,7 +17,7 @@ fn queue(workers: usize, jobs: u8, crashes: u32) -> Explorer {
             crashes,
             ..Bounds::default()
         })
-        .prompt_notice()
+        .detect_crashes_immediately()
 }
 
 fn violation(verdict: Verdict) -> Box<Violation> {
@@ -29,7 +29,7 @@ fn violation(verdict: Verdict) -> Box<Violation> {
 
 /// The numbers that a path-count over the same workload gives (see `explore_toy.rs`).
 #[test]
-fn an_exhausted_search_says_how_many_interleavings_it_stands_for() {
+fn exhaustive_search_reports_the_interleaving_count() {
     let explorer = queue(3, 2, 0).reductions(Reductions::NONE);
     let found = explorer
         .run_detailed(&mut |_| ControlFlow::Continue(()))
@@ -52,14 +52,14 @@ const COUNTER: &str =
 fn lost_update() -> Explorer {
     let work = |mut worker: Worker| async move {
         let mut session = worker.session();
-        let found = session.exec("SELECT v FROM t WHERE id = 1", &[]).await?;
+        let found = session.execute("SELECT v FROM t WHERE id = 1", &[]).await?;
         let v = found
             .scalar()
             .and_then(rowlock_model::Value::as_int)
             .unwrap_or(0);
         let new = [rowlock_model::Value::Int(v + 1)];
         session
-            .exec("UPDATE t SET v = $1 WHERE id = 1", &new)
+            .execute("UPDATE t SET v = $1 WHERE id = 1", &new)
             .await
             .map(|_| ())
     };
@@ -71,11 +71,11 @@ fn lost_update() -> Explorer {
 }
 
 #[test]
-fn what_one_delay_reaches_is_found_first_and_made_small() {
+fn delay_bounding_finds_a_minimal_counterexample_early() {
     let all = lost_update().run().expect("explored");
     let (all, states) = (violation(all.verdict), all.counts.states);
     let first = lost_update()
-        .anytime(&mut |_| ControlFlow::Continue(()))
+        .run_delay_bounded(&mut |_| ControlFlow::Continue(()))
         .expect("explored");
     assert!(
         first.counts.states < states,
@@ -86,12 +86,12 @@ fn what_one_delay_reaches_is_found_first_and_made_small() {
     assert_eq!(first.property, all.property);
     assert_eq!(first.schedule.events, all.schedule.events);
     // What needs no faults and holds is explored to its end.
-    let holds = queue(3, 2, 1).anytime(&mut |_| ControlFlow::Continue(()));
+    let holds = queue(3, 2, 1).run_delay_bounded(&mut |_| ControlFlow::Continue(()));
     assert_eq!(holds.expect("explored").verdict, Verdict::Holds);
 }
 
 #[test]
-fn random_failures_come_out_as_the_smallest_schedule() {
+fn random_failures_shrink_to_the_minimal_schedule() {
     let expected = violation(lost_update().run().expect("explored").verdict);
     for (seed, strategy) in [
         (1, Strategy::Uniform),
@@ -116,7 +116,7 @@ fn random_failures_come_out_as_the_smallest_schedule() {
 
 /// Crashes are spread over a run: the states behind a late one are met as well.
 #[test]
-fn crashes_of_random_runs_come_late_as_well() {
+fn random_runs_include_late_crashes() {
     let all = queue(3, 2, 1)
         .reductions(Reductions::NONE)
         .run()
@@ -127,8 +127,8 @@ fn crashes_of_random_runs_come_late_as_well() {
     };
     let sampled = queue(3, 2, 1).random(random, &mut |_| ControlFlow::Continue(()));
     let sampled = sampled.expect("run");
-    let (met, states) = (sampled.counts.states, all.counts.states);
-    assert!(met * 10 >= states * 9, "{met} of {states} states");
+    let (visited, states) = (sampled.counts.states, all.counts.states);
+    assert!(visited * 10 >= states * 9, "{visited} of {states} states");
     let Verdict::Incomplete(coverage) = sampled.verdict else {
         panic!("{}", sampled.verdict)
     };
@@ -143,9 +143,9 @@ fn crashes_of_random_runs_come_late_as_well() {
 }
 
 /// Runs with a checkpoint at each look, and goes on from the one with this number.
-fn resumed(explorer: impl Fn() -> Explorer, at: usize) {
+fn assert_resumes_identically(explorer: impl Fn() -> Explorer, at: usize) {
     let mut all: Vec<Vec<u8>> = Vec::new();
-    let whole = explorer().long(
+    let whole = explorer().run_checkpointed(
         None,
         &mut Checkpoints {
             due: &mut || true,
@@ -158,7 +158,7 @@ fn resumed(explorer: impl Fn() -> Explorer, at: usize) {
     );
     let whole = whole.expect("explored");
     let from = all.get(at).expect("so many checkpoints");
-    let rest = explorer().long(
+    let rest = explorer().run_checkpointed(
         Some(from),
         &mut Checkpoints {
             due: &mut || false,
@@ -172,31 +172,31 @@ fn resumed(explorer: impl Fn() -> Explorer, at: usize) {
 }
 
 #[test]
-fn a_search_goes_on_from_each_checkpoint() {
+fn search_resumes_from_each_checkpoint() {
     let plain = || queue(4, 3, 0).reductions(Reductions::NONE);
     for at in 0..2 {
-        resumed(plain, at);
+        assert_resumes_identically(plain, at);
     }
     assert_eq!(plain().run().expect("explored").verdict, Verdict::Holds);
     let with_crash = || queue(4, 3, 1).reductions(Reductions::NONE);
-    resumed(with_crash, 3);
+    assert_resumes_identically(with_crash, 3);
     let mutant = || {
         Explorer::new(Toy::new(3).with(Mutant::ClaimWaits))
             .steps("worker", (), toy::worker)
             .count(4)
             .reductions(Reductions::NONE)
     };
-    resumed(mutant, 0);
+    assert_resumes_identically(mutant, 0);
 }
 
 #[test]
-fn a_long_search_that_is_too_long_says_so() {
+fn checkpointed_search_reports_its_limit() {
     let few = queue(4, 3, 0).reductions(Reductions::NONE).limits(Limits {
         states: 100,
         ..Limits::default()
     });
     let mut saved = 0;
-    let found = few.long(
+    let found = few.run_checkpointed(
         None,
         &mut Checkpoints {
             due: &mut || false,
@@ -213,14 +213,14 @@ fn a_long_search_that_is_too_long_says_so() {
 }
 
 /// Tries a lock until it has it, or does not.
-async fn try_until(mut worker: Worker, locked: bool) -> Result<Control<bool>, DbError> {
+async fn lock_with_retry(mut worker: Worker, locked: bool) -> Result<Control<bool>, DbError> {
     let mut session = worker.session();
     if locked {
-        session.exec("SELECT pg_advisory_unlock(1)", &[]).await?;
+        session.execute("SELECT pg_advisory_unlock(1)", &[]).await?;
         return Ok(Control::Again(false));
     }
     let got = session
-        .exec("SELECT v FROM t WHERE id = 1 FOR UPDATE NOWAIT", &[])
+        .execute("SELECT v FROM t WHERE id = 1 FOR UPDATE NOWAIT", &[])
         .await;
     match got {
         Err(error) if error.class == ErrorClass::Contention => Ok(Control::Again(false)),
@@ -232,20 +232,20 @@ async fn try_until(mut worker: Worker, locked: bool) -> Result<Control<bool>, Db
 /// Takes the row, changes it and gives it back, again and again.
 async fn toggle(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     let mut session = worker.session();
-    session.exec("BEGIN", &[]).await?;
+    session.execute("BEGIN", &[]).await?;
     session
-        .exec("UPDATE t SET v = 1 - v WHERE id = 1", &[])
+        .execute("UPDATE t SET v = 1 - v WHERE id = 1", &[])
         .await?;
-    session.exec("COMMIT", &[]).await?;
+    session.execute("COMMIT", &[]).await?;
     Ok(Control::Again(()))
 }
 
 #[test]
-fn who_is_refused_for_ever_while_others_commit_starves() {
+fn process_that_always_fails_while_others_commit_starves() {
     let starves = Explorer::new(Postgres::default())
         .setup(COUNTER)
         .steps("toggle", (), toggle)
-        .steps("poor", false, try_until)
+        .steps("poor", false, lock_with_retry)
         .guarantee(Guarantee::NoStarvation);
     let found = violation(starves.run().expect("explored").verdict);
     assert_eq!(found.property, "no starvation");
@@ -253,8 +253,8 @@ fn who_is_refused_for_ever_while_others_commit_starves() {
     // Who is alone gets it.
     let alone = Explorer::new(Postgres::default())
         .setup(COUNTER)
-        .steps("poor", false, try_until)
-        .without_contention()
+        .steps("poor", false, lock_with_retry)
+        .allow_no_contention()
         .guarantee(Guarantee::NoStarvation)
         .guarantee(Guarantee::CanFinish);
     assert_eq!(alone.run().expect("explored").verdict, Verdict::Holds);
@@ -264,16 +264,16 @@ fn who_is_refused_for_ever_while_others_commit_starves() {
 async fn change_later(mut worker: Worker) {
     let change = "UPDATE t SET v = 2 WHERE id = 1";
     let mut session = worker.session();
-    if session.exec("SELECT v FROM t", &[]).await.is_ok() {
+    if session.execute("SELECT v FROM t", &[]).await.is_ok() {
         worker.host.sleep(Duration::from_secs(1)).await;
-        let _ = session.exec(change, &[]).await;
+        let _ = session.execute(change, &[]).await;
     } else if let Ok(mut other) = worker.host.connect().await {
-        let _ = other.exec(change, &[]).await;
+        let _ = other.execute(change, &[]).await;
     }
 }
 
 #[test]
-fn one_error_is_one_schedule_whatever_faults_it_was_found_with() {
+fn counterexample_is_independent_of_irrelevant_faults() {
     let explorer = || {
         Explorer::new(Postgres::default())
             .setup(COUNTER)
@@ -285,59 +285,64 @@ fn one_error_is_one_schedule_whatever_faults_it_was_found_with() {
                 clock: 1,
                 ..Bounds::default()
             })
-            .always("nobody changes it", "SELECT 1 FROM t WHERE v = 2")
+            .never("nobody changes it", "SELECT 1 FROM t WHERE v = 2")
     };
     let expected = violation(explorer().run().expect("explored").verdict).schedule;
     // Nothing has to break: it reads, time passes, it goes on and writes.
     assert_eq!(expected.events.len(), 4, "{expected:#?}");
-    let go_on = &mut |_: &_| ControlFlow::Continue(());
+    let on_progress = &mut |_: &_| ControlFlow::Continue(());
     let same = |found: Verdict| assert_eq!(violation(found).schedule.events, expected.events);
-    same(explorer().anytime(go_on).expect("explored").verdict);
-    same(explorer().run_by_run(go_on).expect("explored").verdict);
+    same(
+        explorer()
+            .run_delay_bounded(on_progress)
+            .expect("explored")
+            .verdict,
+    );
+    same(explorer().run_dpor(on_progress).expect("explored").verdict);
     for seed in 1..=10 {
         let random = Random {
             seed,
             ..Random::default()
         };
-        same(explorer().random(random, go_on).expect("run").verdict);
+        same(explorer().random(random, on_progress).expect("run").verdict);
     }
 }
 
 /// As [`toggle`], but gives up if somebody else has the row.
 async fn toggle_if_free(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     let mut session = worker.session();
-    session.exec("BEGIN", &[]).await?;
+    session.execute("BEGIN", &[]).await?;
     let sql = "SELECT v FROM t WHERE id = 1 FOR UPDATE NOWAIT";
-    if session.exec(sql, &[]).await.is_ok() {
+    if session.execute(sql, &[]).await.is_ok() {
         let sql = "UPDATE t SET v = 1 - v WHERE id = 1";
-        session.exec(sql, &[]).await?;
+        session.execute(sql, &[]).await?;
     }
-    session.exec("COMMIT", &[]).await?;
+    session.execute("COMMIT", &[]).await?;
     Ok(Control::Again(()))
 }
 
 /// Reads the row in peace if it can, and waits for it if it cannot.
-async fn read_in_the_end(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
+async fn lock_eventually(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     let mut session = worker.session();
     let sql = "SELECT v FROM t WHERE id = 1 FOR UPDATE NOWAIT";
-    let _ = session.exec(sql, &[]).await;
-    session.exec("BEGIN", &[]).await?;
+    let _ = session.execute(sql, &[]).await;
+    session.execute("BEGIN", &[]).await?;
     let sql = "SELECT v FROM t WHERE id = 1 FOR UPDATE";
-    session.exec(sql, &[]).await?;
-    session.exec("COMMIT", &[]).await?;
+    session.execute(sql, &[]).await?;
+    session.execute("COMMIT", &[]).await?;
     Ok(Control::Again(()))
 }
 
 #[test]
-fn who_works_for_ever_may_starve_and_who_gets_on_each_time_does_not() {
+fn looping_process_starves_only_without_progress() {
     let beside_toggle = |explorer: Explorer| {
         let explorer = explorer.steps("toggle", (), toggle);
         explorer.guarantee(Guarantee::NoStarvation).run()
     };
     let explorer = || Explorer::new(Postgres::default()).setup(COUNTER);
     // There are loops in which it gets the row, and others in which it never does.
-    let refused = beside_toggle(explorer().steps("poor", (), toggle_if_free));
-    let found = violation(refused.expect("explored").verdict);
+    let starved = beside_toggle(explorer().steps("poor", (), toggle_if_free));
+    let found = violation(starved.expect("explored").verdict);
     assert!(
         found
             .detail
@@ -348,12 +353,12 @@ fn who_works_for_ever_may_starve_and_who_gets_on_each_time_does_not() {
     // The loop is part of the schedule, with the refusal in it, and little else.
     assert!(found.schedule.events.len() <= 10, "{:#?}", found.schedule);
     // Refused now and then, but done in each round.
-    let patient = beside_toggle(explorer().steps("patient", (), read_in_the_end));
+    let patient = beside_toggle(explorer().steps("patient", (), lock_eventually));
     assert_eq!(patient.expect("explored").verdict, Verdict::Holds);
 }
 
 #[test]
-fn a_place_without_a_way_to_the_end_is_found() {
+fn state_that_cannot_finish_is_found() {
     // Who takes the lock keeps it and goes on for ever; the other one waits for it for ever.
     let keep = |mut worker: Worker, has: bool| async move {
         let mut session = worker.session();
@@ -361,13 +366,16 @@ fn a_place_without_a_way_to_the_end_is_found() {
             true => "SELECT 1",
             false => "SELECT pg_advisory_lock(1)",
         };
-        session.exec(sql, &[]).await.map(|_| Control::Again(true))
+        session
+            .execute(sql, &[])
+            .await
+            .map(|_| Control::Again(true))
     };
     let once = |mut worker: Worker| async move {
         let mut session = worker.session();
-        session.exec("SELECT pg_advisory_lock(1)", &[]).await?;
+        session.execute("SELECT pg_advisory_lock(1)", &[]).await?;
         session
-            .exec("SELECT pg_advisory_unlock(1)", &[])
+            .execute("SELECT pg_advisory_unlock(1)", &[])
             .await
             .map(|_| ())
     };
@@ -388,11 +396,13 @@ fn a_place_without_a_way_to_the_end_is_found() {
 /// Source-DPOR with sleep sets needs as many runs as there are orders of what depends on each other:
 /// counted by brute force for the same workload.
 #[test]
-fn run_by_run_takes_one_run_for_each_order_of_what_depends_on_each_other() {
+fn dpor_runs_one_execution_per_trace() {
     for (workers, jobs) in [(2, 1), (2, 2), (3, 1), (3, 2)] {
         let all = queue(workers, jobs, 0).reductions(Reductions::NONE);
-        let all = all.survey().expect("explored");
-        let traces = queue(workers, jobs, 0).traces(1_000_000).expect("explored");
+        let all = all.outcomes().expect("explored");
+        let traces = queue(workers, jobs, 0)
+            .dpor_outcomes(1_000_000)
+            .expect("explored");
         let traces = traces.expect("few enough");
         assert_eq!(traces.missing_in(&all), None);
         assert_eq!(all.missing_in(&traces), None);
@@ -403,10 +413,10 @@ fn run_by_run_takes_one_run_for_each_order_of_what_depends_on_each_other() {
 }
 
 #[test]
-fn run_by_run_comes_to_the_verdict_of_the_search_and_shows_the_same_schedule() {
+fn dpor_matches_the_stateful_search() {
     let on = |explorer: Explorer| {
         explorer
-            .run_by_run(&mut |_| ControlFlow::Continue(()))
+            .run_dpor(&mut |_| ControlFlow::Continue(()))
             .expect("explored")
     };
     let all = violation(lost_update().run().expect("explored").verdict);
@@ -415,15 +425,15 @@ fn run_by_run_comes_to_the_verdict_of_the_search_and_shows_the_same_schedule() {
     let found = violation(found.verdict);
     assert_eq!(found.property, all.property);
     assert_eq!(found.schedule.events, all.schedule.events);
-    let holds = queue(3, 2, 1).run_by_run(&mut |_| ControlFlow::Continue(()));
+    let holds = queue(3, 2, 1).run_dpor(&mut |_| ControlFlow::Continue(()));
     assert_eq!(holds.expect("explored").verdict, Verdict::Holds);
 }
 
 #[test]
-fn run_by_run_gives_up_at_its_limits() {
+fn dpor_stops_at_its_limits() {
     let limited = |limits: Limits| {
         let explorer = queue(3, 2, 0).limits(limits);
-        let found = explorer.run_by_run(&mut |_| ControlFlow::Break("time".to_owned()));
+        let found = explorer.run_dpor(&mut |_| ControlFlow::Break("time".to_owned()));
         found.expect("explored").verdict
     };
     let runs = Limits {
@@ -443,12 +453,12 @@ fn run_by_run_gives_up_at_its_limits() {
 
 /// Locks are seen in the middle of transactions that have nothing to do with each other.
 #[test]
-fn run_by_run_tries_every_order_if_a_property_looks_at_locks() {
+fn dpor_tries_every_order_if_an_invariant_reads_locks() {
     let holds = |lock: &'static str| {
         move |mut worker: Worker| async move {
             let mut session = worker.session();
             for sql in ["BEGIN", lock, "ROLLBACK"] {
-                session.exec(sql, &[]).await?;
+                session.execute(sql, &[]).await?;
             }
             Ok::<(), DbError>(())
         }
@@ -457,18 +467,18 @@ fn run_by_run_tries_every_order_if_a_property_looks_at_locks() {
         .setup("CREATE TABLE a (n int); CREATE TABLE b (n int)")
         .process("a", holds("LOCK TABLE a IN SHARE MODE"))
         .process("b", holds("LOCK TABLE b IN SHARE MODE"))
-        .without_contention()
-        .always(
+        .allow_no_contention()
+        .never(
             "one lock",
             "SELECT 1 FROM pg_locks WHERE mode = 'ShareLock' AND locktype = 'relation' HAVING count(*) > 1",
         );
-    let found = both.run_by_run(&mut |_| ControlFlow::Continue(()));
+    let found = both.run_dpor(&mut |_| ControlFlow::Continue(()));
     let found = violation(found.expect("explored").verdict);
     assert_eq!(found.property, "one lock");
 }
 
 #[test]
-fn one_loop_is_shown_whatever_was_left_out_and_with_checkpoints() {
+fn lasso_is_independent_of_reductions_and_checkpoints() {
     let explorer = || {
         Explorer::new(Postgres::default())
             .setup(COUNTER)
@@ -483,7 +493,7 @@ fn one_loop_is_shown_whatever_was_left_out_and_with_checkpoints() {
         due: &mut || false,
         save: &mut |_| Ok(()),
     };
-    let long = explorer().long(None, checkpoints, &mut |_| ControlFlow::Continue(()));
+    let long = explorer().run_checkpointed(None, checkpoints, &mut |_| ControlFlow::Continue(()));
     for found in [explorer().run(), long] {
         assert_eq!(violation(found.expect("explored").verdict), expected);
     }

@@ -31,14 +31,14 @@ use std::path::Path;
 
 use goldenscript::{Command, Context, Runner};
 use rowlock_engine::database::Configure;
-use rowlock_engine::database::{Answer, Engine, Internal, Progress, Request};
+use rowlock_engine::database::{Engine, Progress, Request, Response, ServerEvent};
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Outcome, Reply, TransactionStatus};
+use rowlock_model::{DbError, Outcome, QueryResult, TransactionStatus};
 use rowlock_postgres::Postgres;
 use rowlock_sqlite::Sqlite;
 
 /// Runs every script of a folder.
-fn run_folder<D: Scripted>(folder: &str) {
+fn run_directory<D: ScriptDatabase>(folder: &str) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/scripts")
         .join(folder);
@@ -83,18 +83,18 @@ fn run_folder<D: Scripted>(folder: &str) {
 
 #[test]
 fn postgres() {
-    run_folder::<Postgres>("postgres");
+    run_directory::<Postgres>("postgres");
 }
 
 #[test]
 fn sqlite() {
-    run_folder::<Sqlite>("sqlite");
+    run_directory::<Sqlite>("sqlite");
 }
 
 /// A database that scripts are run on.
-trait Scripted: Engine {
+trait ScriptDatabase: Engine {
     /// Whether the real server tells who is waited for.
-    const TELLS_BLOCKERS: bool = true;
+    const REPORTS_BLOCKERS: bool = true;
 
     /// An empty one.
     fn fresh() -> Self;
@@ -105,10 +105,10 @@ trait Scripted: Engine {
     }
 }
 
-impl Scripted for Postgres {
+impl ScriptDatabase for Postgres {
     fn fresh() -> Postgres {
         let mut database = Postgres::default();
-        database.keep_views();
+        database.enable_system_views();
         database.keep_notices();
         database
     }
@@ -121,8 +121,8 @@ impl Scripted for Postgres {
     }
 }
 
-impl Scripted for Sqlite {
-    const TELLS_BLOCKERS: bool = false;
+impl ScriptDatabase for Sqlite {
+    const REPORTS_BLOCKERS: bool = false;
 
     fn fresh() -> Sqlite {
         Sqlite::default()
@@ -137,7 +137,7 @@ struct Server<D> {
     waiting: Vec<SessionId>,
 }
 
-impl<D: Scripted> Server<D> {
+impl<D: ScriptDatabase> Server<D> {
     fn new() -> Server<D> {
         Server {
             database: D::fresh(),
@@ -166,12 +166,12 @@ impl<D: Scripted> Server<D> {
     fn progress(&mut self, session: SessionId, progress: Progress) -> String {
         self.waiting.retain(|s| *s != session);
         match progress {
-            Progress::Done(answer) => describe(&answer),
-            Progress::Waits => {
+            Progress::Done(response) => describe(&response),
+            Progress::Blocked => {
                 self.waiting.push(session);
-                self.wait(session)
+                self.describe_wait(session)
             }
-            Progress::Pauses => {
+            Progress::Paused => {
                 let pauses = self.database.pauses();
                 let pause = pauses.into_iter().find(|p| p.session == session);
                 format!(
@@ -182,10 +182,10 @@ impl<D: Scripted> Server<D> {
         }
     }
 
-    fn wait(&self, session: SessionId) -> String {
+    fn describe_wait(&self, session: SessionId) -> String {
         let waits = self.database.waits();
         let wait = waits.iter().find(|w| w.session == session);
-        let Some(wait) = wait.filter(|_| D::TELLS_BLOCKERS) else {
+        let Some(wait) = wait.filter(|_| D::REPORTS_BLOCKERS) else {
             return "waits".to_owned();
         };
         if wait.blockers.is_empty() {
@@ -202,27 +202,28 @@ impl<D: Scripted> Server<D> {
             let mut pending = Vec::new();
             self.database.pending(&mut pending);
             let rank = |s: &SessionId| self.waiting.iter().position(|w| w == s);
-            let wanted = |name: Option<&str>, s: SessionId| name == Some(self.name(s));
+            let is_named = |name: Option<&str>, s: SessionId| name == Some(self.name(s));
             // Who pauses goes on when a command says so.
-            let open =
-                |event: &Internal| matches!(event, Internal::Continue(_) | Internal::Route(..));
+            let open = |event: &ServerEvent| {
+                matches!(event, ServerEvent::Continue(_) | ServerEvent::Route(..))
+            };
             pending.retain(|event| !open(event));
             pending.sort_by_key(|event| match event {
-                Internal::Continue(_) | Internal::Route(..) => unreachable!("left out"),
-                Internal::Resume(s) => (0, !wanted(first, *s), rank(s)),
-                Internal::Expire(s) => (1, false, rank(s)),
-                Internal::Deadlock(s) => (2, !wanted(victim, *s), rank(s)),
+                ServerEvent::Continue(_) | ServerEvent::Route(..) => unreachable!("left out"),
+                ServerEvent::Resume(s) => (0, !is_named(first, *s), rank(s)),
+                ServerEvent::Expire(s) => (1, false, rank(s)),
+                ServerEvent::Deadlock(s) => (2, !is_named(victim, *s), rank(s)),
             });
             let Some(event) = pending.first().copied() else {
                 break;
             };
-            let (Internal::Resume(s)
-            | Internal::Continue(s)
-            | Internal::Route(s, _)
-            | Internal::Expire(s)
-            | Internal::Deadlock(s)) = event;
-            let progress = self.database.internal(event);
-            let waits = progress == Progress::Waits;
+            let (ServerEvent::Resume(s)
+            | ServerEvent::Continue(s)
+            | ServerEvent::Route(s, _)
+            | ServerEvent::Expire(s)
+            | ServerEvent::Deadlock(s)) = event;
+            let progress = self.database.apply_event(event);
+            let waits = progress == Progress::Blocked;
             let idle = !self.waiting.contains(&s);
             let text = self.progress(s, progress);
             if waits || idle {
@@ -234,11 +235,11 @@ impl<D: Scripted> Server<D> {
                 let _ = writeln!(out, "{} resumes: {line}", self.name(s));
             }
         }
-        out + &self.heard()
+        out + &self.describe_notifications()
     }
 
     /// The notifications that were sent, by session.
-    fn heard(&mut self) -> String {
+    fn describe_notifications(&mut self) -> String {
         let mut sessions: Vec<SessionId> = self.sessions.values().copied().collect();
         sessions.sort_unstable();
         let mut out = String::new();
@@ -255,7 +256,7 @@ impl<D: Scripted> Server<D> {
     }
 }
 
-impl<D: Scripted> Runner for Server<D> {
+impl<D: ScriptDatabase> Runner for Server<D> {
     type Command = Command;
 
     fn run(&mut self, command: &Command, context: &Context) -> Result<String, Box<dyn Error>> {
@@ -301,13 +302,18 @@ impl<D: Scripted> Runner for Server<D> {
                 "continue" => {
                     let name = args.next_pos().ok_or("which session?")?.to_owned();
                     let session = self.session(&name);
-                    let progress = self.database.internal(Internal::Continue(session));
+                    let progress = self.database.apply_event(ServerEvent::Continue(session));
                     writeln!(out, "{}", self.progress(session, progress))?;
                 }
                 "waits" => {
                     for wait in self.database.waits() {
                         let name = self.name(wait.session);
-                        writeln!(out, "{name} {} ({})", self.wait(wait.session), wait.object)?;
+                        writeln!(
+                            out,
+                            "{name} {} ({})",
+                            self.describe_wait(wait.session),
+                            wait.object
+                        )?;
                     }
                 }
                 other => return Err(format!("unknown command {other}").into()),
@@ -324,15 +330,18 @@ impl<D: Scripted> Runner for Server<D> {
     }
 }
 
-fn describe(answer: &Answer) -> String {
-    match answer {
-        Answer::Exec(result) => one(result),
-        Answer::Batch(Err(error)) => one(&Err(error.clone())),
-        Answer::Batch(Ok(batch)) => {
-            let mut lines: Vec<String> =
-                batch.replies.iter().map(|r| one(&Ok(r.clone()))).collect();
+fn describe(response: &Response) -> String {
+    match response {
+        Response::Exec(result) => describe_result(result),
+        Response::Batch(Err(error)) => describe_result(&Err(error.clone())),
+        Response::Batch(Ok(batch)) => {
+            let mut lines: Vec<String> = batch
+                .replies
+                .iter()
+                .map(|r| describe_result(&Ok(r.clone())))
+                .collect();
             if let Some(error) = &batch.error {
-                lines.push(one(&Err(error.clone())));
+                lines.push(describe_result(&Err(error.clone())));
             }
             lines.push(
                 match batch.status {
@@ -347,14 +356,14 @@ fn describe(answer: &Answer) -> String {
     }
 }
 
-fn one(result: &Result<Reply, DbError>) -> String {
+fn describe_result(result: &Result<QueryResult, DbError>) -> String {
     let mut lines = Vec::new();
     match result {
         Ok(reply) => {
             for notice in reply.notices.iter() {
                 lines.push(format!("{}: {}", notice.severity, notice.message));
             }
-            let outcome = Outcome::of(result).to_string();
+            let outcome = Outcome::from_result(result).to_string();
             lines.push(if outcome == "ok" {
                 reply.tag.to_string()
             } else {

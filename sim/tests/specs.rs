@@ -4,10 +4,10 @@
 use std::path::Path;
 
 use rowlock_scenarios::Source;
-use rowlock_scenarios::spec::{self, Ending, Expected, Spec};
-use rowlock_sim::spec_harness::SimBench;
+use rowlock_scenarios::spec::{self, Expected, PermutationStatus, Spec};
+use rowlock_sim::spec_harness::SimSpecHarness;
 
-fn run_folder(folder: &str) {
+fn run_directory(folder: &str) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/specs")
         .join(folder);
@@ -35,17 +35,20 @@ fn run_file(path: &Path) -> Vec<String> {
     };
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     let mut runs = Vec::new();
-    let mut bench = SimBench::new(None);
-    spec::run(&spec, &name, &mut bench, |_| true, |run| runs.push(run)).expect("it can be run");
+    let mut harness = SimSpecHarness::new(None);
+    spec::run(&spec, &name, &mut harness, |_| true, |run| runs.push(run)).expect("it can be run");
     let outputs: Vec<(usize, &str)> = runs.iter().map(|r| (r.number, r.output.as_str())).collect();
-    let differences = expected.compare(&spec.head(), &outputs);
-    let told = runs.iter().zip(&differences);
-    told.filter(|(run, difference)| run.ending != Ending::Complete || difference.is_some())
+    let differences = expected.compare(&spec.header(), &outputs);
+    let results = runs.iter().zip(&differences);
+    results
+        .filter(|(run, difference)| {
+            run.status != PermutationStatus::Complete || difference.is_some()
+        })
         .map(|(run, difference)| {
             let number = run.number;
             format!(
                 "{name}, permutation {number}: {:?}, {difference:#?}",
-                run.ending
+                run.status
             )
         })
         .collect()
@@ -53,5 +56,5 @@ fn run_file(path: &Path) -> Vec<String> {
 
 #[test]
 fn views() {
-    run_folder("views");
+    run_directory("views");
 }

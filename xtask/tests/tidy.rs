@@ -49,8 +49,8 @@ fn read(file: &Path) -> String {
 }
 
 /// Fails with all complaints at once.
-fn report(complaints: &[String]) {
-    assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
+fn report(problems: &[String]) {
+    assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
 }
 
 /// The texts between single backticks, outside of code blocks.
@@ -92,7 +92,7 @@ fn paths_in_documents_exist() {
         "docs",
         ".ci",
     ];
-    let mut complaints = Vec::new();
+    let mut problems = Vec::new();
     for file in with_extension("md") {
         let text = read(&file);
         let folder = root().join(file.parent().unwrap());
@@ -102,31 +102,31 @@ fn paths_in_documents_exist() {
                 && FOLDERS.contains(&first)
                 && !span.contains(|c: char| c.is_whitespace() || "*<>{}$:".contains(c));
             if is_path && !root().join(&span).exists() {
-                complaints.push(format!("{}: `{span}` does not exist", file.display()));
+                problems.push(format!("{}: `{span}` does not exist", file.display()));
             }
         }
         for link in links(&text) {
             if !folder.join(&link).exists() {
-                complaints.push(format!("{}: link to {link} leads nowhere", file.display()));
+                problems.push(format!("{}: link to {link} leads nowhere", file.display()));
             }
         }
     }
-    report(&complaints);
+    report(&problems);
 }
 
 #[test]
-fn open_ends_name_an_issue() {
+fn todo_markers_reference_an_issue() {
     // Put together here, so that this file does not complain about itself.
     let markers = [
         concat!("TO", "DO"),
         concat!("FIX", "ME"),
         concat!("XX", "X:"),
     ];
-    let mut complaints = Vec::new();
+    let mut problems = Vec::new();
     for file in with_extension("rs") {
         for (number, line) in read(&file).lines().enumerate() {
             if markers.iter().any(|m| line.contains(m)) && !line.contains('#') {
-                complaints.push(format!(
+                problems.push(format!(
                     "{}:{}: {}",
                     file.display(),
                     number + 1,
@@ -135,7 +135,7 @@ fn open_ends_name_an_issue() {
             }
         }
     }
-    report(&complaints);
+    report(&problems);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn nothing_depends_on_one_machine_or_registry() {
         concat!("/Us", "ers/"),
         concat!("/wo", "rk/"),
     ];
-    let mut complaints = Vec::new();
+    let mut problems = Vec::new();
     for file in files() {
         // The lock file names the registry by its nature.
         if file.ends_with("Cargo.lock") {
@@ -157,16 +157,16 @@ fn nothing_depends_on_one_machine_or_registry() {
         }
         for (number, line) in read(&file).lines().enumerate() {
             for word in banned.iter().filter(|w| line.contains(**w)) {
-                complaints.push(format!("{}:{}: names {word}", file.display(), number + 1));
+                problems.push(format!("{}:{}: names {word}", file.display(), number + 1));
             }
         }
     }
-    report(&complaints);
+    report(&problems);
 }
 
 #[test]
 fn every_module_file_is_part_of_a_crate() {
-    let mut complaints = Vec::new();
+    let mut problems = Vec::new();
     for file in with_extension("rs") {
         let inside = file.components().any(|c| c.as_os_str() == "src");
         let name = file.file_stem().unwrap().to_string_lossy().into_owned();
@@ -191,10 +191,10 @@ fn every_module_file_is_part_of_a_crate() {
             .filter(|f| f.parent() == Some(folder));
         let declared = declared || siblings.into_iter().any(|f| read(&f).contains(&path));
         if !declared {
-            complaints.push(format!("{}: no `mod {name}` leads here", file.display()));
+            problems.push(format!("{}: no `mod {name}` leads here", file.display()));
         }
     }
-    report(&complaints);
+    report(&problems);
 }
 
 fn declares(line: &str, name: &str) -> bool {
@@ -233,7 +233,7 @@ fn every_shared_dependency_is_used() {
 }
 
 #[test]
-fn the_changelog_keeps_its_form() {
+fn changelog_is_well_formed() {
     const SECTIONS: [&str; 6] = [
         "Added",
         "Changed",
@@ -244,7 +244,7 @@ fn the_changelog_keeps_its_form() {
     ];
     let text = read(Path::new("CHANGELOG.md"));
     assert!(text.starts_with("# Changelog\n"));
-    let mut complaints = Vec::new();
+    let mut problems = Vec::new();
     let mut releases = 0;
     for line in text.lines() {
         if let Some(release) = line.strip_prefix("## ") {
@@ -255,16 +255,16 @@ fn the_changelog_keeps_its_form() {
                 is_release(release)
             };
             if !good {
-                complaints.push(format!("CHANGELOG.md: unexpected heading `{line}`"));
+                problems.push(format!("CHANGELOG.md: unexpected heading `{line}`"));
             }
         } else if let Some(section) = line.strip_prefix("### ")
             && !SECTIONS.contains(&section)
         {
-            complaints.push(format!("CHANGELOG.md: unexpected heading `{line}`"));
+            problems.push(format!("CHANGELOG.md: unexpected heading `{line}`"));
         }
     }
     assert!(releases > 0, "CHANGELOG.md has no `## [Unreleased]`");
-    report(&complaints);
+    report(&problems);
 }
 
 /// `[0.1.0] - 2026-11-30`.
@@ -292,7 +292,7 @@ fn golden_files_belong_to_a_test() {
             (f, t)
         })
         .collect();
-    let mut complaints = BTreeSet::new();
+    let mut problems = BTreeSet::new();
     for file in files() {
         let parts: Vec<String> = file
             .components()
@@ -312,8 +312,8 @@ fn golden_files_belong_to_a_test() {
             source.starts_with(&parts[0]) && names.iter().any(|n| text.contains(n.as_str()))
         });
         if !read_by_a_test {
-            complaints.insert(format!("{}: no test reads it", file.display()));
+            problems.insert(format!("{}: no test reads it", file.display()));
         }
     }
-    report(&complaints.into_iter().collect::<Vec<_>>());
+    report(&problems.into_iter().collect::<Vec<_>>());
 }

@@ -26,33 +26,33 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// A way to exhaust the workload; gives states and transitions.
 #[derive(Clone, Copy)]
-struct Way {
+struct CheckerConfig {
     name: &'static str,
     exhaust: fn(Size) -> (u64, u64),
 }
 
-const WAYS: [Way; 6] = [
-    Way {
+const CHECKERS: [CheckerConfig; 6] = [
+    CheckerConfig {
         name: "stateright",
         exhaust: |size| model::exhaust(size, false),
     },
-    Way {
+    CheckerConfig {
         name: "stateright-symmetry",
         exhaust: |size| model::exhaust(size, true),
     },
-    Way {
+    CheckerConfig {
         name: "rowlock-toy",
         exhaust: |size| toy(size, Reductions::NONE),
     },
-    Way {
+    CheckerConfig {
         name: "rowlock-toy-symmetry",
         exhaust: |size| toy(size, SYMMETRY),
     },
-    Way {
+    CheckerConfig {
         name: "rowlock-sql",
         exhaust: |size| sql(size, Reductions::NONE),
     },
-    Way {
+    CheckerConfig {
         name: "rowlock-sql-reduced",
         exhaust: |size| sql(size, Reductions::ALL),
     },
@@ -75,7 +75,7 @@ fn toy_workers(size: Size) -> Explorer {
         .steps("worker", (), toy::worker)
         .count(size.workers)
         .bounds(bounds(size))
-        .prompt_notice()
+        .detect_crashes_immediately()
 }
 
 fn toy(size: Size, reductions: Reductions) -> (u64, u64) {
@@ -88,7 +88,7 @@ fn toy(size: Size, reductions: Reductions) -> (u64, u64) {
 fn sql(size: Size, reductions: Reductions) -> (u64, u64) {
     let explorer = queue_sql(size.workers, size.rows)
         .bounds(bounds(size))
-        .prompt_notice()
+        .detect_crashes_immediately()
         .reductions(reductions);
     let found = explorer.run().expect("it can be explored");
     assert_eq!(found.verdict, Verdict::Holds);
@@ -106,13 +106,13 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, f64) {
 }
 
 /// A time is the mean of as many runs as take so many seconds.
-const LEAST_SECONDS: f64 = 0.2;
+const MIN_SECONDS: f64 = 0.2;
 
 /// Seconds of one run.
-fn seconds(way: Way, size: Size) -> f64 {
+fn seconds(checker: CheckerConfig, size: Size) -> f64 {
     let (mut runs, mut taken) = (0.0, 0.0);
-    while taken < LEAST_SECONDS {
-        taken += timed(|| (way.exhaust)(size)).1;
+    while taken < MIN_SECONDS {
+        taken += timed(|| (checker.exhaust)(size)).1;
         runs += 1.0;
     }
     taken / runs
@@ -131,29 +131,32 @@ fn spread(values: &[f64]) -> String {
     format!("{:.2} | {least:.2} | {most:.2}", median(values))
 }
 
-fn way(name: &str) -> Way {
-    let found = WAYS.iter().find(|way| way.name == name);
+fn find_checker(name: &str) -> CheckerConfig {
+    let found = CHECKERS.iter().find(|checker| checker.name == name);
     *found.expect("ways are named as in the table")
 }
 
 /// Prints one line of the table of states. Runs in a process of its own, whose peak of memory is that of the search.
-fn alone(args: &[String]) {
+fn run_in_subprocess(args: &[String]) {
     let number = |at: usize| args[at].parse::<usize>().expect("a number");
-    let (way, size) = (way(&args[0]), size(number(1), number(2), number(3) as u8));
-    let ((states, transitions), first) = timed(|| (way.exhaust)(size));
+    let (checker, size) = (
+        find_checker(&args[0]),
+        size(number(1), number(2), number(3) as u8),
+    );
+    let ((states, transitions), first) = timed(|| (checker.exhaust)(size));
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib = peak.and_then(|peak| peak.trim().trim_end_matches(" kB").parse::<f64>().ok());
     let peak = kib.map_or("?".to_owned(), |kib| format!("{:.0}", kib / 1024.0));
     // The first run also pays for what a process does once.
-    let time = if first < 10.0 * LEAST_SECONDS {
-        seconds(way, size)
+    let time = if first < 10.0 * MIN_SECONDS {
+        seconds(checker, size)
     } else {
         first
     };
     println!(
         "| {size} | {} | {states} | {transitions} | {:.2} | {:.2} | {peak} |",
-        way.name,
+        checker.name,
         time * 1e3,
         states as f64 / time / 1e6
     );
@@ -165,7 +168,7 @@ fn main() -> ExitCode {
         .filter(|a| a != "--bench")
         .collect();
     if args.first().is_some_and(|arg| arg == "--alone") {
-        alone(&args[1..]);
+        run_in_subprocess(&args[1..]);
         return ExitCode::SUCCESS;
     }
     let (mut pairs, mut tables) = (10, Vec::new());
@@ -189,8 +192,8 @@ fn main() -> ExitCode {
         ratios(pairs);
     }
     if wanted("executions") {
-        at_random(pairs);
-        under_loom();
+        run_random(pairs);
+        run_loom();
     }
     ExitCode::SUCCESS
 }
@@ -210,13 +213,13 @@ fn exhaustive() {
     println!("| workers, rows, crashes | by | states | transitions | ms | M states/s | MiB |");
     println!("| --- | --- | --- | --- | --- | --- | --- |");
     for size in SIZES {
-        for way in WAYS {
-            if way.name == "rowlock-sql" && size.crashes > 1 {
+        for checker in CHECKERS {
+            if checker.name == "rowlock-sql" && size.crashes > 1 {
                 continue;
             }
             let numbers = [size.workers, size.rows, usize::from(size.crashes)];
             let status = Command::new(std::env::current_exe().expect("this program is a file"))
-                .args(["--alone", way.name])
+                .args(["--alone", checker.name])
                 .args(numbers.map(|n| n.to_string()))
                 .status();
             assert!(status.expect("it can be started").success());
@@ -236,7 +239,7 @@ fn ratios(pairs: usize) {
     ];
     for size in &SIZES[1..] {
         for (ours, theirs) in compared {
-            let pair = || seconds(way(ours), *size) / seconds(way(theirs), *size);
+            let pair = || seconds(find_checker(ours), *size) / seconds(find_checker(theirs), *size);
             let all: Vec<f64> = (0..pairs).map(|_| pair()).collect();
             println!("| {size} | {ours} / {theirs} | {} |", spread(&all));
         }
@@ -259,7 +262,7 @@ fn sample(explorer: Explorer<impl Database>) -> u64 {
     counts.statements
 }
 
-fn at_random(pairs: usize) {
+fn run_random(pairs: usize) {
     println!(
         "\nat random, medians of {pairs} turns; above 1, more statements a second than shuttle\n"
     );
@@ -294,7 +297,7 @@ fn at_random(pairs: usize) {
     }
 }
 
-fn under_loom() {
+fn run_loom() {
     println!("\nloom, execution by execution\n");
     println!("| workers, rows, crashes | executions | all of them | executions/s |");
     println!("| --- | --- | --- | --- |");

@@ -142,8 +142,8 @@ impl State {
         };
         order.sort_by_key(|worker| key(*worker));
         let mut new = vec![0u8; self.workers.len() + 1];
-        for (place, worker) in order.iter().enumerate() {
-            new[worker + 1] = place as u8 + 1;
+        for (position, worker) in order.iter().enumerate() {
+            new[worker + 1] = position as u8 + 1;
         }
         let rows = self.rows.iter().map(|row| Row {
             owner: new[usize::from(row.owner)],

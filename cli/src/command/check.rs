@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rowlock::internals::explorer::Random;
 use rowlock::internals::model::verdict::{Exploration, Verdict, Violation};
-use rowlock::internals::reports::replay::{self as report, Replayed, Summary};
+use rowlock::internals::reports::replay::{self as report, ReplayReport, Summary};
 use rowlock::internals::reports::{
     Case as Named, CaseResult, Columns, Diagnostic, Tally, json, terminal,
 };
@@ -20,23 +20,23 @@ use rowlock::internals::scenarios::scenario::Expectation;
 use rowlock::internals::scenarios::{Case, Scenario};
 
 use crate::args::Format;
-use crate::command::replay::trouble;
+use crate::command::replay::report_replay_error;
 use crate::config;
 use crate::exit::{Exit, Failure};
 use crate::harnesses;
 use crate::input;
 use crate::interrupt;
 use crate::output::{Output, ProgressLine};
-use crate::scripts::{Item, named, pinned};
-use rowlock::run::{Explored, Mode, explore};
+use crate::scripts::{ReplayItem, pinned_items, report_case};
+use rowlock::run::{CaseOutcome, ExploreOptions, check_case};
 use rowlock::run::{schedule_file, schedule_file_name};
 
 /// Checks every case that is meant.
 pub(crate) fn run(mut config: config::Check, output: &Output) -> Result<Exit, Failure> {
-    let scenarios = input::scenarios(&config.paths, &config.narrow.isolations)?;
+    let scenarios = input::load_scenarios(&config.paths, &config.filter.isolations)?;
     let databases = scenarios.iter().flat_map(|s| &s.cases).map(|c| c.database);
-    harnesses::only_simulated(&mut config.narrow, databases, output);
-    let cases = with_seeds(meant(&scenarios, &config.narrow), &config);
+    harnesses::restrict_to_simulated(&mut config.filter, databases, output);
+    let cases = with_seeds(select_cases(&scenarios, &config.filter), &config);
     if cases.is_empty() {
         return Err(Failure::Usage(
             "no case is left to check; `rowlock list` shows what there is".to_owned(),
@@ -44,27 +44,27 @@ pub(crate) fn run(mut config: config::Check, output: &Output) -> Result<Exit, Fa
     }
     let explored = cases
         .iter()
-        .filter(|meant| !meant.case.processes.is_empty());
+        .filter(|selected| !selected.case.processes.is_empty());
     if config.checkpoint.is_some() && explored.count() != 1 {
         return Err(Failure::Usage(
             "--checkpoint is for one case; narrow them down with --on, --isolation and --variant"
                 .to_owned(),
         ));
     }
-    let columns = Columns::of(cases.iter().map(|meant| &meant.named));
+    let columns = Columns::fitting(cases.iter().map(|selected| &selected.named));
     let mut check = Check {
         config: &config,
         output,
         columns,
         tally: Tally::default(),
-        exit: Exit::Met,
+        exit: Exit::Passed,
     };
     check.start()?;
     let start = Instant::now();
-    interrupt::listen();
+    interrupt::install_handler();
     let checked = match config.jobs {
-        1 => check.one_by_one(&cases)?,
-        _ => check.at_once(&cases)?,
+        1 => check.run_sequential(&cases)?,
+        _ => check.run_parallel(&cases)?,
     };
     if checked < cases.len() {
         let left = cases.len() - checked;
@@ -72,77 +72,84 @@ pub(crate) fn run(mut config: config::Check, output: &Output) -> Result<Exit, Fa
             "interrupted: {left} of {} cases were not checked",
             cases.len()
         ));
-        check.exit = check.exit.and(Exit::Open);
+        check.exit = check.exit.combine(Exit::Inconclusive);
     }
-    check.end(start.elapsed())
+    check.finish(start.elapsed())
 }
 
 /// A case that is meant, with its scenario.
 #[derive(Clone)]
-struct Meant<'a> {
+struct SelectedCase<'a> {
     scenario: &'a Scenario,
     case: &'a Case,
     named: Named,
 }
 
-fn meant<'a>(scenarios: &'a [Scenario], narrow: &config::Narrow) -> Vec<Meant<'a>> {
+fn select_cases<'a>(
+    scenarios: &'a [Scenario],
+    filter: &config::CaseFilter,
+) -> Vec<SelectedCase<'a>> {
     let all = scenarios
         .iter()
         .flat_map(|scenario| scenario.cases.iter().map(move |case| (scenario, case)));
-    all.filter(|(_, case)| narrow.includes(&case.variant, case.database, case.isolation))
-        .map(|(scenario, case)| Meant {
+    all.filter(|(_, case)| filter.includes(&case.variant, case.database, case.isolation))
+        .map(|(scenario, case)| SelectedCase {
             scenario,
             case,
-            named: named(scenario, case),
+            named: report_case(scenario, case),
         })
         .collect()
 }
 
 /// Each case that is explored once for each seed.
-fn with_seeds<'a>(cases: Vec<Meant<'a>>, config: &config::Check) -> Vec<Meant<'a>> {
+fn with_seeds<'a>(cases: Vec<SelectedCase<'a>>, config: &config::Check) -> Vec<SelectedCase<'a>> {
     let Some(seeds) = config.seeds else {
         return cases;
     };
     let mut all = Vec::new();
-    for mut meant in cases {
-        if meant.case.processes.is_empty() {
-            all.push(meant);
+    for mut selected in cases {
+        if selected.case.processes.is_empty() {
+            all.push(selected);
             continue;
         }
         for nth in 0..seeds {
-            meant.named.seed = Some(config.seed.wrapping_add(nth.into()));
-            all.push(meant.clone());
+            selected.named.seed = Some(config.seed.wrapping_add(nth.into()));
+            all.push(selected.clone());
         }
     }
     all
 }
 
 /// How a case is explored.
-fn mode(config: &config::Check, meant: &Meant<'_>) -> Mode {
-    Mode {
+fn mode(config: &config::Check, selected: &SelectedCase<'_>) -> ExploreOptions {
+    ExploreOptions {
         limits: config.limits.clone(),
         reductions: config.reductions,
-        seed: meant.named.seed.unwrap_or(config.seed),
+        seed: selected.named.seed.unwrap_or(config.seed),
         random: config.random,
         strategy: config.strategy,
         coverage: config.coverage,
         guarantees: config.guarantees.clone(),
-        anytime: config.anytime,
-        run_by_run: config.run_by_run,
+        iterative: config.iterative,
+        dpor: config.dpor,
         checkpoint: config.checkpoint.clone(),
     }
 }
 
 /// Explores one case, updating the progress line until it finishes or the user presses Ctrl-C.
-fn explore_case(config: &config::Check, meant: &Meant<'_>, line: &ProgressLine) -> Explored {
+fn explore_case(
+    config: &config::Check,
+    selected: &SelectedCase<'_>,
+    line: &ProgressLine,
+) -> CaseOutcome {
     let start = Instant::now();
-    explore(
-        meant.scenario,
-        meant.case,
-        &mode(config, meant),
+    check_case(
+        selected.scenario,
+        selected.case,
+        &mode(config, selected),
         &mut |progress| {
             line.update(progress, start.elapsed());
-            match interrupt::asked() {
+            match interrupt::is_requested() {
                 true => ControlFlow::Break("interrupted".to_owned()),
                 false => ControlFlow::Continue(()),
             }
@@ -175,44 +182,44 @@ impl Check<'_> {
         }
     }
 
-    fn case(&mut self, meant: &Meant<'_>) -> Result<(), Failure> {
-        if !meant.case.processes.is_empty() {
-            let (explored, elapsed) = self.explore(meant);
-            self.explored(meant, explored, elapsed)?;
+    fn check_case(&mut self, selected: &SelectedCase<'_>) -> Result<(), Failure> {
+        if !selected.case.processes.is_empty() {
+            let (explored, elapsed) = self.explore(selected);
+            self.handle_outcome(selected, explored, elapsed)?;
         }
-        self.all_pinned(meant)
+        self.replay_all_pinned(selected)
     }
 
-    fn all_pinned(&mut self, meant: &Meant<'_>) -> Result<(), Failure> {
+    fn replay_all_pinned(&mut self, selected: &SelectedCase<'_>) -> Result<(), Failure> {
         // They are the same with every seed.
-        if meant
+        if selected
             .named
             .seed
             .is_some_and(|seed| seed != self.config.seed)
         {
             return Ok(());
         }
-        for item in pinned(meant.scenario, meant.case, &[]) {
-            self.pinned(&item)?;
+        for item in pinned_items(selected.scenario, selected.case, &[]) {
+            self.replay_pinned(&item)?;
         }
         Ok(())
     }
 
     /// Runs a pinned schedule on the simulator, where there is nothing to try twice.
-    fn pinned(&mut self, item: &Item<'_>) -> Result<(), Failure> {
-        let Some(mut stage) = harnesses::simulated(item.case.database) else {
+    fn replay_pinned(&mut self, item: &ReplayItem<'_>) -> Result<(), Failure> {
+        let Some(mut harness) = harnesses::simulated(item.case.database) else {
             return Ok(());
         };
         self.tally.pinned += 1;
-        let run = match replay(&mut *stage, item.script) {
+        let run = match replay(&mut *harness, item.script) {
             Ok(run) => run,
             Err(error) => {
-                let exit = trouble(item, error, self.output)?;
-                self.exit = self.exit.and(exit);
+                let exit = report_replay_error(item, error, self.output)?;
+                self.exit = self.exit.combine(exit);
                 return Ok(());
             }
         };
-        let replayed = Replayed {
+        let replayed = ReplayReport {
             case: item.case.clone(),
             schedule: item.name.clone(),
             replay: run,
@@ -220,45 +227,45 @@ impl Check<'_> {
         };
         let same = replayed.summary() == Summary::Confirmed;
         self.tally.pinned_same += u64::from(same);
-        self.exit = self.exit.and(match (same, replayed.is_unsupported()) {
-            (true, _) => Exit::Met,
-            (false, true) => Exit::Open,
-            (false, false) => Exit::NotMet,
+        self.exit = self.exit.combine(match (same, replayed.is_unsupported()) {
+            (true, _) => Exit::Passed,
+            (false, true) => Exit::Inconclusive,
+            (false, false) => Exit::Failed,
         });
         if self.json() {
             self.output.line(&report::json(&replayed))?;
-        } else if !same || self.output.manner.verbose {
-            let manner = &self.output.manner;
+        } else if !same || self.output.render_options.verbose {
+            let options = &self.output.render_options;
             self.output
-                .line(&report::line(&replayed, self.columns, manner))?;
+                .line(&report::line(&replayed, self.columns, options))?;
             self.output
-                .line(&format!("\n{}", report::lanes(&replayed, manner)))?;
+                .line(&format!("\n{}", report::timeline(&replayed, options)))?;
         }
         Ok(())
     }
 
     /// Explores a case now.
-    fn explore(&self, meant: &Meant<'_>) -> (Explored, Duration) {
+    fn explore(&self, selected: &SelectedCase<'_>) -> (CaseOutcome, Duration) {
         let start = Instant::now();
-        let progress = ProgressLine::new(self.output, &meant.named.name());
-        let explored = explore_case(self.config, meant, &progress);
+        let progress = ProgressLine::new(self.output, &selected.named.name());
+        let explored = explore_case(self.config, selected, &progress);
         (explored, start.elapsed())
     }
 
     /// One case after the other; says how many it came to before it was interrupted.
-    fn one_by_one(&mut self, cases: &[Meant<'_>]) -> Result<usize, Failure> {
-        for (at, meant) in cases.iter().enumerate() {
-            if interrupt::asked() {
+    fn run_sequential(&mut self, cases: &[SelectedCase<'_>]) -> Result<usize, Failure> {
+        for (at, selected) in cases.iter().enumerate() {
+            if interrupt::is_requested() {
                 return Ok(at);
             }
-            self.case(meant)?;
+            self.check_case(selected)?;
         }
         Ok(cases.len())
     }
 
     /// All cases, several at the same time; each is reported as soon as those before it are. Says how
     /// many it came to before it was interrupted.
-    fn at_once(&mut self, cases: &[Meant<'_>]) -> Result<usize, Failure> {
+    fn run_parallel(&mut self, cases: &[SelectedCase<'_>]) -> Result<usize, Failure> {
         let jobs = self.config.jobs.min(cases.len());
         let config = self.config;
         let next = AtomicUsize::new(0);
@@ -267,13 +274,13 @@ impl Check<'_> {
             for _ in 0..jobs {
                 let (sender, next) = (sender.clone(), &next);
                 scope.spawn(move || {
-                    while !interrupt::asked() {
+                    while !interrupt::is_requested() {
                         let at = next.fetch_add(1, Ordering::Relaxed);
-                        let Some(meant) = cases.get(at) else { break };
+                        let Some(selected) = cases.get(at) else { break };
                         let start = Instant::now();
-                        let explored = (!meant.case.processes.is_empty()).then(|| {
+                        let explored = (!selected.case.processes.is_empty()).then(|| {
                             let silent = ProgressLine::silent();
-                            explore_case(config, meant, &silent)
+                            explore_case(config, selected, &silent)
                         });
                         if sender.send((at, explored, start.elapsed())).is_err() {
                             break;
@@ -288,9 +295,9 @@ impl Check<'_> {
                 early.insert(case, (explored, elapsed));
                 while let Some((explored, elapsed)) = early.remove(&at) {
                     if let Some(explored) = explored {
-                        self.explored(&cases[at], explored, elapsed)?;
+                        self.handle_outcome(&cases[at], explored, elapsed)?;
                     }
-                    self.all_pinned(&cases[at])?;
+                    self.replay_all_pinned(&cases[at])?;
                     at += 1;
                 }
             }
@@ -298,71 +305,73 @@ impl Check<'_> {
         })
     }
 
-    fn explored(
+    fn handle_outcome(
         &mut self,
-        meant: &Meant<'_>,
-        explored: Explored,
+        selected: &SelectedCase<'_>,
+        explored: CaseOutcome,
         elapsed: Duration,
     ) -> Result<(), Failure> {
         match explored {
-            Explored::Done(exploration, notes) => {
-                self.concluded(meant, exploration, notes, elapsed)
+            CaseOutcome::Done(exploration, notes) => {
+                self.handle_exploration(selected, exploration, notes, elapsed)
             }
-            Explored::Unsupported(problem) => self.unsupported(meant, &problem, elapsed),
-            Explored::Wrong(problem) => {
-                self.output.failure(&Failure::Files(vec![problem]));
-                self.exit = self.exit.and(Exit::Usage);
+            CaseOutcome::Unsupported(problem) => {
+                self.handle_unsupported(selected, &problem, elapsed)
+            }
+            CaseOutcome::Invalid(problem) => {
+                self.output.report_failure(&Failure::Files(vec![problem]));
+                self.exit = self.exit.combine(Exit::Usage);
                 self.tally.cases += 1;
-                self.tally.open += 1;
+                self.tally.inconclusive += 1;
                 Ok(())
             }
         }
     }
 
-    fn concluded(
+    fn handle_exploration(
         &mut self,
-        meant: &Meant<'_>,
+        selected: &SelectedCase<'_>,
         exploration: Exploration,
         notes: Vec<String>,
         elapsed: Duration,
     ) -> Result<(), Failure> {
-        let met = Self::is_met(&meant.case.expect, &exploration.verdict);
+        let met = Self::meets_expectation(&selected.case.expect, &exploration.verdict);
         match &exploration.verdict {
             Verdict::Holds => self.tally.holds += 1,
             Verdict::Violated(_) => self.tally.violated += 1,
             Verdict::Vacuous(_) | Verdict::Incomplete(_) | Verdict::Unsupported(_) => {
-                self.tally.open += 1;
+                self.tally.inconclusive += 1;
             }
         }
-        let open = !matches!(exploration.verdict, Verdict::Holds | Verdict::Violated(_));
+        let inconclusive = !matches!(exploration.verdict, Verdict::Holds | Verdict::Violated(_));
         let schedule_file = match (&exploration.verdict, &self.config.write_schedules) {
             // What was found is told even if it cannot be written down.
             (Verdict::Violated(violation), Some(directory)) => self
-                .write_schedule(meant, violation, directory)
+                .write_schedule(selected, violation, directory)
                 .map_err(|failure| {
-                    self.output.failure(&failure);
-                    self.exit = self.exit.and(failure.exit());
+                    self.output.report_failure(&failure);
+                    self.exit = self.exit.combine(failure.exit());
                 })
                 .ok(),
             _ => None,
         };
         let result = CaseResult {
-            case: meant.named.clone(),
-            expected: meant.case.expect.to_string(),
+            case: selected.named.clone(),
+            expected: selected.case.expect.to_string(),
             found: exploration.verdict.to_string(),
-            met,
+            as_expected: met,
             exploration: Some(exploration),
             reason: None,
             notes,
             schedule_file: schedule_file.map(|path| path.display().to_string()),
             elapsed,
         };
-        self.count(met, open);
-        self.report(meant, &result)
+        self.count(met, inconclusive);
+        self.report(selected, &result)
     }
 
     /// In random mode a finding is a finding, and finding nothing is what `holds` can hope for.
-    fn is_met(expected: &Expectation, found: &Verdict) -> bool {
+    fn meets_expectation(expected: &Expectation, found: &Verdict) -> bool {
         match (expected, found) {
             (Expectation::Holds, Verdict::Holds) => true,
             (Expectation::Holds, Verdict::Incomplete(_)) => Random::found_nothing(found),
@@ -373,45 +382,45 @@ impl Check<'_> {
         }
     }
 
-    fn unsupported(
+    fn handle_unsupported(
         &mut self,
-        meant: &Meant<'_>,
+        selected: &SelectedCase<'_>,
         problem: &Diagnostic,
         elapsed: Duration,
     ) -> Result<(), Failure> {
-        let met = meant.case.expect == Expectation::Unsupported;
+        let met = selected.case.expect == Expectation::Unsupported;
         if !met {
             let problem = problem.clone();
-            self.output.failure(&Failure::Files(vec![problem]));
+            self.output.report_failure(&Failure::Files(vec![problem]));
         }
         let result = CaseResult {
-            case: meant.named.clone(),
-            expected: meant.case.expect.to_string(),
+            case: selected.named.clone(),
+            expected: selected.case.expect.to_string(),
             found: "unsupported".to_owned(),
-            met,
+            as_expected: met,
             exploration: None,
             reason: Some(problem.title.clone()),
             notes: Vec::new(),
             schedule_file: None,
             elapsed,
         };
-        self.tally.open += 1;
+        self.tally.inconclusive += 1;
         self.count(met, true);
-        self.report(meant, &result)
+        self.report(selected, &result)
     }
 
-    fn count(&mut self, met: bool, open: bool) {
+    fn count(&mut self, met: bool, inconclusive: bool) {
         self.tally.cases += 1;
-        self.tally.met += u64::from(met);
-        let exit = match (met, open) {
-            (true, _) => Exit::Met,
-            (false, true) => Exit::Open,
-            (false, false) => Exit::NotMet,
+        self.tally.as_expected += u64::from(met);
+        let exit = match (met, inconclusive) {
+            (true, _) => Exit::Passed,
+            (false, true) => Exit::Inconclusive,
+            (false, false) => Exit::Failed,
         };
-        self.exit = self.exit.and(exit);
+        self.exit = self.exit.combine(exit);
     }
 
-    fn report(&self, meant: &Meant<'_>, result: &CaseResult) -> Result<(), Failure> {
+    fn report(&self, selected: &SelectedCase<'_>, result: &CaseResult) -> Result<(), Failure> {
         let violation = match result.exploration.as_ref().map(|e| &e.verdict) {
             Some(Verdict::Violated(violation)) => Some(&**violation),
             _ => None,
@@ -426,15 +435,15 @@ impl Check<'_> {
             }
             return Ok(());
         }
-        let manner = &self.output.manner;
+        let options = &self.output.render_options;
         self.output
-            .line(&terminal::case_line(result, self.columns, manner))?;
+            .line(&terminal::case_line(result, self.columns, options))?;
         if let Some(violation) = violation {
-            if !result.met || self.config.report.steps {
-                let replay = self.replay_line(meant, violation, result);
+            if !result.as_expected || self.config.report.steps {
+                let replay = self.replay_command(selected, violation, result);
                 let target = result.case.target();
                 let title = &result.case.title;
-                let text = terminal::violation(title, &target, violation, &replay, manner);
+                let text = terminal::violation(title, &target, violation, &replay, options);
                 self.output.line(&format!("\n{text}"))?;
             } else if let Some(file) = &result.schedule_file {
                 self.output.line(&format!("        schedule: {file}"))?;
@@ -444,44 +453,49 @@ impl Check<'_> {
     }
 
     /// The line to paste that replays a violation; writes the schedule if that was not done yet.
-    fn replay_line(&self, meant: &Meant<'_>, violation: &Violation, result: &CaseResult) -> String {
+    fn replay_command(
+        &self,
+        selected: &SelectedCase<'_>,
+        violation: &Violation,
+        result: &CaseResult,
+    ) -> String {
         let file = match &result.schedule_file {
             Some(file) => file.clone(),
             None => {
                 let directory = std::env::temp_dir().join("rowlock");
-                match self.write_schedule(meant, violation, &directory) {
+                match self.write_schedule(selected, violation, &directory) {
                     Ok(path) => path.display().to_string(),
                     Err(failure) => {
-                        self.output.failure(&failure);
-                        let scenario = &meant.named.file;
+                        self.output.report_failure(&failure);
+                        let scenario = &selected.named.file;
                         return format!("first rowlock check {scenario} --write-schedules DIR");
                     }
                 }
             }
         };
-        format!("rowlock replay {file} --on {}", meant.case.database)
+        format!("rowlock replay {file} --on {}", selected.case.database)
     }
 
     fn write_schedule(
         &self,
-        meant: &Meant<'_>,
+        selected: &SelectedCase<'_>,
         violation: &Violation,
         directory: &Path,
     ) -> Result<PathBuf, Failure> {
-        let path = directory.join(schedule_file_name(&meant.named));
-        let text = schedule_file(meant.scenario, meant.case, violation).to_string();
+        let path = directory.join(schedule_file_name(&selected.named));
+        let text = schedule_file(selected.scenario, selected.case, violation).to_string();
         fs::create_dir_all(directory)
             .and_then(|()| fs::write(&path, text))
             .map_err(|error| Failure::Io(format!("{}: {error}", path.display())))?;
         Ok(path)
     }
 
-    fn end(self, elapsed: Duration) -> Result<Exit, Failure> {
+    fn finish(self, elapsed: Duration) -> Result<Exit, Failure> {
         if self.json() {
             let summary = json::summary(&self.tally, self.exit.number());
             self.output.line(&summary)?;
         } else {
-            let summary = terminal::summary(&self.tally, elapsed, &self.output.manner);
+            let summary = terminal::summary(&self.tally, elapsed, &self.output.render_options);
             self.output.line(&format!("\n{summary}"))?;
         }
         Ok(self.exit)

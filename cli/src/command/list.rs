@@ -11,14 +11,14 @@ use crate::output::Output;
 
 /// Lists every case of the scenarios in `paths`.
 pub(crate) fn run(paths: &[PathBuf], output: &Output) -> Result<Exit, Failure> {
-    for scenario in input::scenarios(paths, &[])? {
+    for scenario in input::load_scenarios(paths, &[])? {
         list(&scenario, output)?;
     }
-    Ok(Exit::Met)
+    Ok(Exit::Passed)
 }
 
 fn list(scenario: &Scenario, output: &Output) -> Result<(), Failure> {
-    let palette = output.manner.palette;
+    let palette = output.render_options.palette;
     output.line(&format!(
         "{}  {}",
         paint(palette.strong, &scenario.source.path),

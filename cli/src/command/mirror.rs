@@ -1,17 +1,17 @@
 //! `rowlock mirror`: the simulator and a live server side by side.
 
-use rowlock::internals::reports::replay::{self as report, Mirrored};
+use rowlock::internals::reports::replay::{self as report, MirrorReport};
 use rowlock::internals::reports::{Columns, json};
 use rowlock::internals::scenarios::replay::mirror;
 
 use crate::args::Format;
-use crate::command::replay::{nothing_to_run, trouble};
+use crate::command::replay::{no_schedule_error, report_replay_error};
 use crate::config::{self, Target};
 use crate::exit::{Exit, Failure};
-use crate::harnesses::{self, Stages};
+use crate::harnesses::{self, HarnessCache};
 use crate::input;
 use crate::output::Output;
-use crate::scripts::items;
+use crate::scripts::select_items;
 
 /// Runs every schedule that is meant on both.
 pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {
@@ -21,37 +21,37 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
                 .to_owned(),
         ));
     }
-    let loaded = input::schedules(&config.paths)?;
-    let items = items(&loaded, &config.narrow, &config.pinned);
+    let loaded = input::load_schedules(&config.paths)?;
+    let items = select_items(&loaded, &config.filter, &config.pinned);
     if items.is_empty() {
-        return Err(nothing_to_run(&loaded));
+        return Err(no_schedule_error(&loaded));
     }
-    let columns = Columns::of(items.iter().map(|item| &item.case));
-    let mut live = Stages::new(&config.target);
-    let mut exit = Exit::Met;
+    let columns = Columns::fitting(items.iter().map(|item| &item.case));
+    let mut live = HarnessCache::new(&config.target);
+    let mut exit = Exit::Passed;
     let mut same: u64 = 0;
     for item in &items {
         let dialect = item.case.database;
         let Some(mut simulated) = harnesses::simulated(dialect) else {
             return Err(Failure::Usage(format!("{dialect} is not simulated")));
         };
-        let live = live.of(dialect)?;
+        let live = live.get_or_open(dialect)?;
         let mirror = match mirror(&mut *simulated, live, item.script) {
             Ok(mirror) => mirror,
             Err(error) => {
-                exit = exit.and(trouble(item, error, output)?);
+                exit = exit.combine(report_replay_error(item, error, output)?);
                 continue;
             }
         };
         let agrees = mirror.difference.is_none();
         same += u64::from(agrees);
-        exit = exit.and(if agrees { Exit::Met } else { Exit::NotMet });
-        let mirrored = Mirrored {
+        exit = exit.combine(if agrees { Exit::Passed } else { Exit::Failed });
+        let mirrored = MirrorReport {
             case: item.case.clone(),
             schedule: item.name.clone(),
             mirror,
         };
-        tell(&mirrored, columns, &config, output)?;
+        print_result(&mirrored, columns, &config, output)?;
     }
     let all = items.len() as u64;
     match config.report.format {
@@ -61,8 +61,8 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
     Ok(exit)
 }
 
-fn tell(
-    mirrored: &Mirrored,
+fn print_result(
+    mirrored: &MirrorReport,
     columns: Columns,
     config: &config::Replay,
     output: &Output,
@@ -70,11 +70,11 @@ fn tell(
     if config.report.format == Format::Json {
         return output.line(&report::mirror_json(mirrored));
     }
-    let manner = &output.manner;
-    output.line(&report::mirror_line(mirrored, columns, manner))?;
-    let lanes = report::mirror_lanes(mirrored, manner);
-    if lanes.is_empty() {
+    let options = &output.render_options;
+    output.line(&report::mirror_line(mirrored, columns, options))?;
+    let timeline = report::mirror_timeline(mirrored, options);
+    if timeline.is_empty() {
         return Ok(());
     }
-    output.line(&format!("\n{lanes}"))
+    output.line(&format!("\n{timeline}"))
 }

@@ -2,62 +2,65 @@
 
 use std::collections::BTreeSet;
 
-use rowlock::internals::reports::replay::{self as report, Replayed, Summary};
+use rowlock::internals::reports::replay::{self as report, ReplayReport, Summary};
 use rowlock::internals::reports::{Columns, json};
-use rowlock::internals::scenarios::harness::Stage;
-use rowlock::internals::scenarios::replay::{Conclusion, ReplayError, Script, allowed, replay};
+use rowlock::internals::scenarios::harness::Harness;
+use rowlock::internals::scenarios::replay::{
+    Conclusion, ReplayError, ReplaySource, find_matching_branch, replay,
+};
 
 use crate::args::Format;
-use crate::config::{self, Narrow, Target};
+use crate::config::{self, CaseFilter, Target};
 use crate::exit::{Exit, Failure};
-use crate::harnesses::{self, Stages};
-use crate::input::{self, Loaded};
+use crate::harnesses::{self, HarnessCache};
+use crate::input::{self, InputFile};
 use crate::output::Output;
-use crate::scripts::{Item, Trouble, items};
+use crate::scripts::{ReplayFailure, ReplayItem, select_items};
 
 /// Runs every schedule that is meant.
 pub(crate) fn run(mut config: config::Replay, output: &Output) -> Result<Exit, Failure> {
-    let loaded = input::schedules(&config.paths)?;
+    let loaded = input::load_schedules(&config.paths)?;
     if matches!(config.target, Target::Simulator) {
-        let databases = items(&loaded, &config.narrow, &config.pinned);
+        let databases = select_items(&loaded, &config.filter, &config.pinned);
         let databases = databases.iter().map(|item| item.case.database);
-        harnesses::only_simulated(&mut config.narrow, databases, output);
+        harnesses::restrict_to_simulated(&mut config.filter, databases, output);
     }
-    let items = items(&loaded, &config.narrow, &config.pinned);
+    let items = select_items(&loaded, &config.filter, &config.pinned);
     if items.is_empty() {
-        return Err(nothing_to_run(&loaded));
+        return Err(no_schedule_error(&loaded));
     }
-    let columns = Columns::of(items.iter().map(|item| &item.case));
-    let mut stages = Stages::new(&config.target);
-    let mut exit = Exit::Met;
+    let columns = Columns::fitting(items.iter().map(|item| &item.case));
+    let mut harnesses = HarnessCache::new(&config.target);
+    let mut exit = Exit::Passed;
     let mut confirmed: u64 = 0;
     for item in &items {
-        let stage = stages.of(item.case.database)?;
+        let harness = harnesses.get_or_open(item.case.database)?;
         let simulated = match config.target {
             Target::Simulator => None,
             _ => harnesses::simulated(item.case.database),
         };
-        let (run, tries) = match until_settled(stage, simulated, item.script, config.tries) {
+        let (run, tries) = match replay_with_retries(harness, simulated, item.script, config.tries)
+        {
             Ok(run) => run,
             Err(error) => {
-                exit = exit.and(trouble(item, error, output)?);
+                exit = exit.combine(report_replay_error(item, error, output)?);
                 continue;
             }
         };
-        let replayed = Replayed {
+        let replayed = ReplayReport {
             case: item.case.clone(),
             schedule: item.name.clone(),
             replay: run,
             tries,
         };
-        exit = exit.and(match replayed.summary() {
-            Summary::Confirmed => Exit::Met,
-            Summary::OtherBranch => Exit::Open,
-            Summary::Differs if replayed.is_unsupported() => Exit::Open,
-            Summary::Refuted | Summary::Differs => Exit::NotMet,
+        exit = exit.combine(match replayed.summary() {
+            Summary::Confirmed => Exit::Passed,
+            Summary::OtherBranch => Exit::Inconclusive,
+            Summary::Differs if replayed.is_unsupported() => Exit::Inconclusive,
+            Summary::Refuted | Summary::Differs => Exit::Failed,
         });
         confirmed += u64::from(replayed.summary() == Summary::Confirmed);
-        tell(&replayed, columns, &config, output)?;
+        print_result(&replayed, columns, &config, output)?;
     }
     let all = items.len() as u64;
     match config.report.format {
@@ -68,8 +71,8 @@ pub(crate) fn run(mut config: config::Replay, output: &Output) -> Result<Exit, F
 }
 
 /// No schedule fits what was asked for: says which there are.
-pub(crate) fn nothing_to_run(loaded: &[Loaded]) -> Failure {
-    let all = items(loaded, &Narrow::default(), &[]);
+pub(crate) fn no_schedule_error(loaded: &[InputFile]) -> Failure {
+    let all = select_items(loaded, &CaseFilter::default(), &[]);
     let databases: BTreeSet<&str> = all.iter().map(|item| item.case.database.name()).collect();
     if databases.is_empty() {
         return Failure::Usage(
@@ -87,36 +90,36 @@ pub(crate) fn nothing_to_run(loaded: &[Loaded]) -> Failure {
 }
 
 /// Says what went wrong; only a server that cannot be used ends the run.
-pub(crate) fn trouble(
-    item: &Item<'_>,
+pub(crate) fn report_replay_error(
+    item: &ReplayItem<'_>,
     error: ReplayError,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let (diagnostic, exit) = match item.trouble(error) {
-        Trouble::Fatal(failure) => return Err(failure),
-        Trouble::Unsupported(diagnostic) => (diagnostic, Exit::Open),
-        Trouble::Wrong(diagnostic) => (diagnostic, Exit::Usage),
+    let (diagnostic, exit) = match item.classify_error(error) {
+        ReplayFailure::Fatal(failure) => return Err(failure),
+        ReplayFailure::Unsupported(diagnostic) => (diagnostic, Exit::Inconclusive),
+        ReplayFailure::Invalid(diagnostic) => (diagnostic, Exit::Usage),
     };
-    output.failure(&Failure::Files(vec![diagnostic]));
+    output.report_failure(&Failure::Files(vec![diagnostic]));
     Ok(exit)
 }
 
 /// Runs a schedule, again where the server took another branch: one that the simulator, if there is
 /// one of it, allows.
-fn until_settled(
-    stage: &mut dyn Stage,
-    mut simulated: Option<Box<dyn Stage>>,
-    script: Script<'_>,
+fn replay_with_retries(
+    harness: &mut dyn Harness,
+    mut simulated: Option<Box<dyn Harness>>,
+    script: ReplaySource<'_>,
     tries: u32,
 ) -> Result<(rowlock::internals::scenarios::replay::Replay, u32), ReplayError> {
     let mut number = 1;
     loop {
-        let mut run = replay(stage, script)?;
+        let mut run = replay(harness, script)?;
         let diverged = matches!(run.conclusion, Conclusion::DivergedAt(_));
         if let Some(simulated) = simulated.as_deref_mut().filter(|_| diverged) {
-            let allowed = allowed(simulated, script, &run, false);
+            let allowed = find_matching_branch(simulated, script, &run, false);
             if let Ok(allowed) = allowed {
-                run.judge(allowed.difference.is_none());
+                run.classify_divergence(allowed.difference.is_none());
             }
         }
         if number >= tries || !run.took_other_branch() {
@@ -126,8 +129,8 @@ fn until_settled(
     }
 }
 
-fn tell(
-    replayed: &Replayed,
+fn print_result(
+    replayed: &ReplayReport,
     columns: Columns,
     config: &config::Replay,
     output: &Output,
@@ -141,10 +144,10 @@ fn tell(
             Ok(())
         };
     }
-    let manner = &output.manner;
-    output.line(&report::line(replayed, columns, manner))?;
-    if steps || output.manner.verbose || replayed.summary() != Summary::Confirmed {
-        output.line(&format!("\n{}", report::lanes(replayed, manner)))?;
+    let options = &output.render_options;
+    output.line(&report::line(replayed, columns, options))?;
+    if steps || output.render_options.verbose || replayed.summary() != Summary::Confirmed {
+        output.line(&format!("\n{}", report::timeline(replayed, options)))?;
     }
     Ok(())
 }

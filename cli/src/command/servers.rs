@@ -2,8 +2,8 @@
 
 use rowlock::internals::model::Dialect;
 use rowlock::internals::real::server::{self, Installed};
-use rowlock::internals::real::{RealStage, Target};
-use rowlock::internals::scenarios::harness::Stage;
+use rowlock::internals::real::{LiveHarness, Target};
+use rowlock::internals::scenarios::harness::Harness;
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -28,9 +28,9 @@ pub(crate) fn run(start: bool, output: &Output) -> Result<Exit, Failure> {
         }
     }
     if !start {
-        return Ok(Exit::Met);
+        return Ok(Exit::Passed);
     }
-    let mut exit = Exit::Met;
+    let mut exit = Exit::Passed;
     for name in ["postgres", "mysql", "mariadb", "sqlite"] {
         match version(name) {
             Ok(version) => output.line(&format!("{name} started: {version}"))?,
@@ -44,16 +44,16 @@ pub(crate) fn run(start: bool, output: &Output) -> Result<Exit, Failure> {
 }
 
 fn describe(server: &Installed) -> String {
-    let place = match &server.directory {
+    let location = match &server.directory {
         Some(directory) => format!("  {}", directory.display()),
         None => String::new(),
     };
-    format!("{:8}  {}{place}", server.dialect, server.version)
+    format!("{:8}  {}{location}", server.dialect, server.version)
 }
 
 /// Starts a server and asks for its version.
 fn version(name: &str) -> Result<String, String> {
     let target: Target = name.parse().map_err(|e| format!("{e}"))?;
-    let mut stage = RealStage::open(&target).map_err(|e| e.to_string())?;
-    stage.version().map_err(|e| e.to_string())
+    let mut harness = LiveHarness::open(&target).map_err(|e| e.to_string())?;
+    harness.version().map_err(|e| e.to_string())
 }

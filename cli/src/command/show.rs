@@ -2,45 +2,45 @@
 
 use rowlock::internals::model::verdict::Violation;
 use rowlock::internals::reports::style::paint;
-use rowlock::internals::reports::{Lanes, pinned, terminal};
+use rowlock::internals::reports::{Timeline, pinned, terminal};
 use rowlock::internals::scenarios::pinned::Pinned;
 use rowlock::internals::scenarios::scenario::{Body, Process, StepAction, Test, When};
 use rowlock::internals::scenarios::schedule::ScheduleFile;
 use rowlock::internals::scenarios::{Case, Scenario};
 
 use crate::args;
-use crate::config::Narrow;
+use crate::config::CaseFilter;
 use crate::exit::{Exit, Failure};
-use crate::input::{self, Loaded};
+use crate::input::{self, InputFile};
 use crate::output::Output;
 
 /// Draws every case that is meant.
 pub(crate) fn run(args: &args::Show, output: &Output) -> Result<Exit, Failure> {
-    let narrow = Narrow::of(&args.narrow)?;
-    for file in input::schedules(&args.paths)? {
+    let filter = CaseFilter::from_args(&args.narrow)?;
+    for file in input::load_schedules(&args.paths)? {
         match file {
-            Loaded::Scenario(scenario) => {
-                header(&scenario, output)?;
+            InputFile::Scenario(scenario) => {
+                print_header(&scenario, output)?;
                 for case in &scenario.cases {
-                    if narrow.includes(&case.variant, case.database, case.isolation) {
-                        show(case, &args.pinned, output)?;
+                    if filter.includes(&case.variant, case.database, case.isolation) {
+                        print_case(case, &args.pinned, output)?;
                     }
                 }
             }
-            Loaded::Schedule(path, file) => schedule(&path, &file, output)?,
+            InputFile::Schedule(path, file) => print_schedule(&path, &file, output)?,
         }
     }
-    Ok(Exit::Met)
+    Ok(Exit::Passed)
 }
 
 /// A schedule file: what it shows, and its lanes.
-fn schedule(path: &str, file: &ScheduleFile, output: &Output) -> Result<(), Failure> {
-    let manner = &output.manner;
+fn print_schedule(path: &str, file: &ScheduleFile, output: &Output) -> Result<(), Failure> {
+    let options = &output.render_options;
     let target = format!("{}/{}", file.database, file.isolation);
     if file.property.is_empty() {
-        let title = paint(manner.palette.strong, &file.title);
+        let title = paint(options.palette.strong, &file.title);
         output.line(&format!("{title}  ({target})\n"))?;
-        return output.write(&terminal::lanes(&file.schedule, &file.matters, manner));
+        return output.write(&terminal::timeline(&file.schedule, &file.matters, options));
     }
     let violation = Violation {
         property: file.property.to_string(),
@@ -54,12 +54,12 @@ fn schedule(path: &str, file: &ScheduleFile, output: &Output) -> Result<(), Fail
         &target,
         &violation,
         &replay,
-        manner,
+        options,
     ))
 }
 
-fn header(scenario: &Scenario, output: &Output) -> Result<(), Failure> {
-    let palette = output.manner.palette;
+fn print_header(scenario: &Scenario, output: &Output) -> Result<(), Failure> {
+    let palette = output.render_options.palette;
     output.line(&paint(palette.strong, &scenario.title))?;
     output.line(&paint(palette.dim, &scenario.source.path))?;
     if !scenario.description.is_empty() {
@@ -68,8 +68,8 @@ fn header(scenario: &Scenario, output: &Output) -> Result<(), Failure> {
     Ok(())
 }
 
-fn show(case: &Case, pinned: &[String], output: &Output) -> Result<(), Failure> {
-    let palette = output.manner.palette;
+fn print_case(case: &Case, pinned: &[String], output: &Output) -> Result<(), Failure> {
+    let palette = output.render_options.palette;
     let variant = match &*case.variant {
         "" => String::new(),
         name => format!(", {name}"),
@@ -80,7 +80,7 @@ fn show(case: &Case, pinned: &[String], output: &Output) -> Result<(), Failure> 
         output.line(case.description.trim())?;
     }
     for process in &case.processes {
-        output.write(&steps(process))?;
+        output.write(&format_steps(process))?;
     }
     for property in &case.properties {
         let when = match property.when {
@@ -97,13 +97,13 @@ fn show(case: &Case, pinned: &[String], output: &Output) -> Result<(), Failure> 
     let wanted = |p: &&Pinned| pinned.is_empty() || pinned.iter().any(|name| **name == *p.name);
     for pinned in case.pinned.iter().filter(wanted) {
         output.line(&format!("\n  pinned: {}\n", pinned.name))?;
-        output.write(&lanes(pinned, output))?;
+        output.write(&format_timeline(pinned, output))?;
     }
     Ok(())
 }
 
 /// The steps of a process, one a line.
-fn steps(process: &Process) -> String {
+fn format_steps(process: &Process) -> String {
     let mut out = format!("  {}\n", process.label);
     if let Body::Actor { name, .. } = &process.body {
         out.push_str(&format!("    actor {}\n", name.text));
@@ -123,10 +123,10 @@ fn steps(process: &Process) -> String {
     out
 }
 
-fn lanes(pinned: &Pinned, output: &Output) -> String {
+fn format_timeline(pinned: &Pinned, output: &Output) -> String {
     let frames = pinned::frames(pinned);
-    let mut lanes = Lanes::new(&frames, output.manner.width);
-    lanes.palette = output.manner.palette;
-    lanes.verbose = output.manner.verbose;
-    lanes.render()
+    let mut timeline = Timeline::new(&frames, output.render_options.width);
+    timeline.palette = output.render_options.palette;
+    timeline.verbose = output.render_options.verbose;
+    timeline.render()
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use libtest_mimic::Failed;
 
-use crate::grammar::{Grammar, Numbers, Tree};
+use crate::grammar::{Grammar, Rng, Tree};
 use crate::pair::{Difference, Pair};
 
 /// The smallest part of an expression that is answered differently.
-fn smallest(
+fn smallest_difference(
     pair: &mut Pair,
     tree: &Tree,
     query: &str,
@@ -18,16 +18,16 @@ fn smallest(
         return Ok(None);
     };
     for part in &tree.parts {
-        if let Some(found) = smallest(pair, part, query)? {
+        if let Some(found) = smallest_difference(pair, part, query)? {
             return Ok(Some(found));
         }
     }
-    Ok(Some((tree.form.to_owned(), difference)))
+    Ok(Some((tree.template.to_owned(), difference)))
 }
 
 /// Forms whose differences are known and not settled yet. Expressions with one are asked only in the
 /// deep profile, which shows them.
-const KNOWN: &[&str] = &[
+const KNOWN_DIFFERENCES: &[&str] = &[
     // Order and comparison of documents.
     "j",
     "({d} BETWEEN {d} AND {d})",
@@ -94,8 +94,8 @@ const KNOWN: &[&str] = &[
 ];
 
 /// Whether a part of it is known to differ.
-fn is_known(tree: &Tree) -> bool {
-    KNOWN.contains(&tree.form) || tree.parts.iter().any(is_known)
+fn has_known_difference(tree: &Tree) -> bool {
+    KNOWN_DIFFERENCES.contains(&tree.template) || tree.parts.iter().any(has_known_difference)
 }
 
 /// Asks so many, and tells the kinds of differences, the most frequent first.
@@ -106,33 +106,33 @@ pub(crate) fn compare(
     count: u64,
     deep: bool,
 ) -> Result<(), Failed> {
-    let mut numbers = Numbers::new(seed);
+    let mut rng = Rng::new(seed);
     let mut kinds: BTreeMap<String, Vec<Difference>> = BTreeMap::new();
     let mut differences = 0;
     for _ in 0..count {
-        let tree = grammar.expression(&mut numbers);
-        let query = numbers.pick(grammar.queries);
-        if !deep && is_known(&tree) {
+        let tree = grammar.expression(&mut rng);
+        let query = rng.pick(grammar.queries);
+        if !deep && has_known_difference(&tree) {
             continue;
         }
         // In which order documents are sorted is not said.
         if query != "SELECT {e} FROM t ORDER BY id" && tree.text().contains("JSON_") {
             continue;
         }
-        if let Some((form, difference)) = smallest(&mut pair, &tree, query)? {
+        if let Some((template, difference)) = smallest_difference(&mut pair, &tree, query)? {
             differences += 1;
-            kinds.entry(form).or_default().push(difference);
+            kinds.entry(template).or_default().push(difference);
         }
     }
-    println!("{count} statements, {} refused", pair.refused);
+    println!("{count} statements, {} refused", pair.unsupported);
     if differences == 0 {
         return Ok(());
     }
     let mut kinds: Vec<_> = kinds.into_iter().collect();
-    kinds.sort_by_key(|(form, found)| (usize::MAX - found.len(), form.clone()));
+    kinds.sort_by_key(|(template, found)| (usize::MAX - found.len(), template.clone()));
     let mut message = format!("{differences} of {count} differ\n");
-    for (form, found) in &kinds {
-        message.push_str(&format!("{} x `{form}`\n", found.len()));
+    for (template, found) in &kinds {
+        message.push_str(&format!("{} x `{template}`\n", found.len()));
         for difference in found.iter().take(3) {
             let Difference {
                 sql,

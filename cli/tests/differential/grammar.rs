@@ -5,11 +5,11 @@
 //! with anything at all, so that conversions are met.
 
 /// A generator of numbers: xorshift, so that every run asks the same.
-pub(crate) struct Numbers(u64);
+pub(crate) struct Rng(u64);
 
-impl Numbers {
-    pub(crate) fn new(seed: u64) -> Numbers {
-        Numbers(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+impl Rng {
+    pub(crate) fn new(seed: u64) -> Rng {
+        Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
 
     pub(crate) fn next(&mut self, below: usize) -> usize {
@@ -26,7 +26,7 @@ impl Numbers {
 
 /// An expression: a form whose holes are filled.
 pub(crate) struct Tree {
-    pub(crate) form: &'static str,
+    pub(crate) template: &'static str,
     pub(crate) parts: Vec<Tree>,
 }
 
@@ -34,16 +34,16 @@ impl Tree {
     pub(crate) fn text(&self) -> String {
         let mut out = String::new();
         let mut parts = self.parts.iter();
-        let mut rest = self.form;
-        while let Some(hole) = rest
+        let mut rest = self.template;
+        while let Some(placeholder) = rest
             .find('{')
             .filter(|i| rest.as_bytes().get(i + 2) == Some(&b'}'))
         {
-            out.push_str(&rest[..hole]);
+            out.push_str(&rest[..placeholder]);
             if let Some(part) = parts.next() {
                 out.push_str(&part.text());
             }
-            rest = &rest[hole + 3..];
+            rest = &rest[placeholder + 3..];
         }
         out.push_str(rest);
         out
@@ -54,7 +54,7 @@ impl Tree {
 pub(crate) struct Family {
     letter: u8,
     leaves: &'static [&'static str],
-    forms: &'static [&'static str],
+    templates: &'static [&'static str],
 }
 
 /// What expressions are made of on one product.
@@ -66,32 +66,32 @@ pub(crate) struct Grammar {
 }
 
 impl Grammar {
-    pub(crate) fn expression(&self, numbers: &mut Numbers) -> Tree {
-        let depth = 1 + numbers.next(3) as u32;
-        self.tree(numbers, b'a', depth)
+    pub(crate) fn expression(&self, rng: &mut Rng) -> Tree {
+        let depth = 1 + rng.next(3) as u32;
+        self.tree(rng, b'a', depth)
     }
 
-    fn tree(&self, numbers: &mut Numbers, letter: u8, depth: u32) -> Tree {
-        let anything = letter == b'a' || numbers.next(8) == 0;
+    fn tree(&self, rng: &mut Rng, letter: u8, depth: u32) -> Tree {
+        let anything = letter == b'a' || rng.next(8) == 0;
         let family = match self.families.iter().find(|family| family.letter == letter) {
             Some(family) if !anything => family,
-            _ => &self.families[numbers.next(self.families.len())],
+            _ => &self.families[rng.next(self.families.len())],
         };
-        if depth == 0 || family.forms.is_empty() || numbers.next(6) == 0 {
+        if depth == 0 || family.templates.is_empty() || rng.next(6) == 0 {
             return Tree {
-                form: family.leaves[numbers.next(family.leaves.len())],
+                template: family.leaves[rng.next(family.leaves.len())],
                 parts: Vec::new(),
             };
         }
-        let form = family.forms[numbers.next(family.forms.len())];
+        let template = family.templates[rng.next(family.templates.len())];
         let mut parts = Vec::new();
-        let bytes = form.as_bytes();
+        let bytes = template.as_bytes();
         for i in 0..bytes.len() {
             if bytes[i] == b'{' && bytes.get(i + 2) == Some(&b'}') {
-                parts.push(self.tree(numbers, bytes[i + 1], depth - 1));
+                parts.push(self.tree(rng, bytes[i + 1], depth - 1));
             }
         }
-        Tree { form, parts }
+        Tree { template, parts }
     }
 }
 
@@ -122,7 +122,7 @@ pub(crate) const SQLITE: Grammar = Grammar {
                 "NULL",
                 "9223372036854775807",
             ],
-            forms: &[
+            templates: &[
                 "({n} + {n})",
                 "({n} - {n})",
                 "({n} * {n})",
@@ -156,7 +156,7 @@ pub(crate) const SQLITE: Grammar = Grammar {
             leaves: &[
                 "x", "c", "v", "'abc'", "'12'", "'1.5x'", "''", "'B'", "'a%'", "b", "x'61'",
             ],
-            forms: &[
+            templates: &[
                 "({s} || {a})",
                 "upper({s})",
                 "lower({s})",
@@ -186,7 +186,7 @@ pub(crate) const SQLITE: Grammar = Grammar {
                 "2460000.5",
                 "'x'",
             ],
-            forms: &[
+            templates: &[
                 "datetime({d}, '+1 hour')",
                 "date({d}, 'start of month')",
                 "time({d})",
@@ -196,7 +196,7 @@ pub(crate) const SQLITE: Grammar = Grammar {
         Family {
             letter: b'j',
             leaves: &["j", "'{\"a\":1,\"b\":{\"c\":[1,2]}}'", "'[1,2]'", "'3'"],
-            forms: &[
+            templates: &[
                 "json({j})",
                 "({j} -> '$.b')",
                 "({j} -> 1)",
@@ -220,7 +220,7 @@ pub(crate) const SQLITE: Grammar = Grammar {
         Family {
             letter: b'b',
             leaves: &["TRUE", "FALSE", "i", "NULL", "1"],
-            forms: &[
+            templates: &[
                 "({a} = {a})",
                 "({n} <> {n})",
                 "({a} < {a})",
@@ -251,7 +251,7 @@ pub(crate) const SQLITE: Grammar = Grammar {
         Family {
             letter: b'a',
             leaves: &["i", "x", "NULL", "b"],
-            forms: &[
+            templates: &[
                 "coalesce({a}, {a})",
                 "ifnull({a}, {a})",
                 "nullif({a}, {a})",
@@ -299,7 +299,7 @@ macro_rules! mysql {
                         "ti", "si", "i", "b", "ui", "d", "f", "0", "1", "-2", "3", "10", "0.5",
                         "2.25", "1e1", "NULL", "TRUE", "1000000", "12345678901", "ub",
                     ],
-                    forms: &[
+                    templates: &[
                         "({n} + {n})",
                         "({n} - {n})",
                         "({n} * {n})",
@@ -346,7 +346,7 @@ macro_rules! mysql {
                 Family {
                     letter: b's',
                     leaves: &["v", "c", "x", "'abc'", "'12'", "''", "'B'", "'a'", "'1.5'"],
-                    forms: &[
+                    templates: &[
                         "CONCAT({s}, {a})",
                         "CONCAT_WS(',', {s}, {a})",
                         "UPPER({s})",
@@ -374,7 +374,7 @@ macro_rules! mysql {
                 Family {
                     letter: b'd',
                     leaves: &["dt", "ts", "t6", "DATE'2026-01-31'", "TIMESTAMP'2026-01-31 10:00:00'"],
-                    forms: &[
+                    templates: &[
                         "DATE_ADD({d}, INTERVAL {n} SECOND)",
                         "DATE_SUB({d}, INTERVAL 1 DAY)",
                         "({d} + INTERVAL 1 MONTH)",
@@ -394,7 +394,7 @@ macro_rules! mysql {
                 Family {
                     letter: b'b',
                     leaves: &["TRUE", "FALSE", "i", "1", "(i = 1)"],
-                    forms: &[
+                    templates: &[
                         "({n} = {n})",
                         "({s} = {s})",
                         "({d} = {d})",
@@ -429,7 +429,7 @@ macro_rules! mysql {
                 Family {
                     letter: b'a',
                     leaves: &["i", "v", "NULL", "d", "ts"],
-                    forms: &[
+                    templates: &[
                         "COALESCE({n}, {n})",
                         "COALESCE({s}, {s})",
                         "COALESCE({d}, {d})",
@@ -472,7 +472,7 @@ pub(crate) const MYSQL: Grammar = mysql!(
     Family {
         letter: b'j',
         leaves: &["j", "'{\"a\": 1, \"b\": [1, 2]}'", "'[1, 2]'"],
-        forms: &[
+        templates: &[
             "(j -> '$.a')",
             "(j ->> '$.a')",
             "(j ->> '$.b[1]')",
@@ -494,7 +494,7 @@ pub(crate) const MYSQL: Grammar = mysql!(
     Family {
         letter: b'?',
         leaves: &["CAST('7' AS SIGNED)"],
-        forms: &["ANY_VALUE({n})"],
+        templates: &["ANY_VALUE({n})"],
     }
 );
 
@@ -502,7 +502,7 @@ pub(crate) const MARIADB: Grammar = mysql!(
     Family {
         letter: b'j',
         leaves: &["j", "'{\"a\": 1, \"b\": [1, 2]}'", "'[1, 2]'"],
-        forms: &[
+        templates: &[
             "JSON_EXTRACT({j}, '$.a')",
             "JSON_UNQUOTE(JSON_EXTRACT({j}, '$.b'))",
             "JSON_OBJECT('k', {n}, 'l', {s})",
@@ -519,6 +519,6 @@ pub(crate) const MARIADB: Grammar = mysql!(
     Family {
         letter: b'?',
         leaves: &["CAST('7' AS SIGNED)"],
-        forms: &["NVL({n}, {n})"],
+        templates: &["NVL({n}, {n})"],
     }
 );

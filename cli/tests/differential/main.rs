@@ -27,47 +27,47 @@ use grammar::Grammar;
 use libtest_mimic::{Arguments, Failed, Trial};
 use pair::{Pair, Side};
 use rowlock::internals::model::Dialect;
-use rowlock::internals::mysql::InnoDb;
+use rowlock::internals::mysql::MySql;
 use rowlock::internals::mysql::flavor;
 use rowlock::internals::postgres::Postgres;
-use rowlock::internals::real::server::{Flavour, installed};
-use rowlock::internals::real::{Journal, RealStage, Target};
-use rowlock::internals::sim::harness::SimStage;
+use rowlock::internals::real::server::{Flavor, installed};
+use rowlock::internals::real::{Journal, LiveHarness, Target};
+use rowlock::internals::sim::harness::SimHarness;
 use rowlock::internals::sqlite::Sqlite;
 
-fn number_of(variable: &str) -> Option<u64> {
+fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
 fn seed() -> u64 {
-    number_of("ROWLOCK_SEED").unwrap_or(1)
+    env_number("ROWLOCK_SEED").unwrap_or(1)
 }
 
 /// A simulated file with this journal.
 pub(crate) fn sqlite_with(journal: Journal) -> impl Fn() -> Sqlite {
     move || match journal {
-        Journal::Wal => Sqlite::default().with_log(),
+        Journal::Wal => Sqlite::default().with_wal(),
         Journal::Rollback => Sqlite::default(),
     }
 }
 
 fn sqlite(setup: &str) -> Result<Pair, Failed> {
-    let real = RealStage::open(&Target::Sqlite(Journal::Rollback))?;
-    let simulated = SimStage::new("simulated SQLite", Sqlite::default);
+    let real = LiveHarness::open(&Target::Sqlite(Journal::Rollback))?;
+    let simulated = SimHarness::new("simulated SQLite", Sqlite::default);
     Ok(Pair {
         real: Side::new(Box::new(real), setup)?,
         simulated: Side::new(Box::new(simulated), setup)?,
-        refused: 0,
+        unsupported: 0,
     })
 }
 
 fn postgres() -> Result<Pair, Failed> {
-    let real = RealStage::open(&Target::Postgres)?;
-    let simulated = SimStage::new("simulated PostgreSQL", Postgres::default);
+    let real = LiveHarness::open(&Target::Postgres)?;
+    let simulated = SimHarness::new("simulated PostgreSQL", Postgres::default);
     Ok(Pair {
         real: Side::new(Box::new(real), "")?,
         simulated: Side::new(Box::new(simulated), "")?,
-        refused: 0,
+        unsupported: 0,
     })
 }
 
@@ -75,55 +75,55 @@ fn postgres() -> Result<Pair, Failed> {
 #[derive(Clone, Copy)]
 struct Server {
     name: &'static str,
-    flavour: Flavour,
+    flavor: Flavor,
     version: Option<&'static str>,
-    simulated: flavor::Flavour,
+    simulated: flavor::Flavor,
     grammar: &'static Grammar,
 }
 
 const SERVERS: [Server; 3] = [
     Server {
         name: "mysql",
-        flavour: Flavour::MySql,
+        flavor: Flavor::MySql,
         version: None,
-        simulated: flavor::Flavour::MYSQL,
+        simulated: flavor::Flavor::MYSQL,
         grammar: &grammar::MYSQL,
     },
     Server {
         name: "mariadb",
-        flavour: Flavour::MariaDb,
+        flavor: Flavor::MariaDb,
         version: Some("10.11"),
-        simulated: flavor::Flavour::MARIADB_10_11,
+        simulated: flavor::Flavor::MARIADB_10_11,
         grammar: &grammar::MARIADB,
     },
     Server {
         name: "mariadb_11_8",
-        flavour: Flavour::MariaDb,
+        flavor: Flavor::MariaDb,
         version: Some("11.8"),
-        simulated: flavor::Flavour::MARIADB_11_8,
+        simulated: flavor::Flavor::MARIADB_11_8,
         grammar: &grammar::MARIADB,
     },
 ];
 
 fn innodb(server: Server, setup: &str) -> Result<Pair, Failed> {
     let version = server.version.map(str::to_owned);
-    let real = RealStage::open(&Target::MySql(server.flavour, version))?;
-    let simulated = SimStage::new("simulated", move || InnoDb::new(server.simulated));
+    let real = LiveHarness::open(&Target::MySql(server.flavor, version))?;
+    let simulated = SimHarness::new("simulated", move || MySql::new(server.simulated));
     Ok(Pair {
         real: Side::new(Box::new(real), setup)?,
         simulated: Side::new(Box::new(simulated), setup)?,
-        refused: 0,
+        unsupported: 0,
     })
 }
 
 /// A test, and its deep form, which is run by name.
-fn both(
+fn quick_and_deep(
     name: String,
     missing: bool,
     counts: (u64, u64),
     test: impl Fn(u64, bool) -> Result<(), Failed> + Clone + Send + 'static,
 ) -> [Trial; 2] {
-    let (quick, deep) = match number_of("ROWLOCK_QUESTIONS") {
+    let (quick, deep) = match env_number("ROWLOCK_QUESTIONS") {
         Some(count) => (count, count),
         None => counts,
     };
@@ -139,7 +139,7 @@ fn migration_tests(
     missing: bool,
     pair: impl Fn() -> Result<Pair, Failed> + Clone + Send + 'static,
 ) -> [Trial; 2] {
-    both(
+    quick_and_deep(
         format!("migrations::{name}"),
         missing,
         (100, u64::MAX),
@@ -152,7 +152,7 @@ fn main() {
     let found = installed();
     let required = std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|v| v != "0");
     let mut trials = Vec::new();
-    trials.extend(both(
+    trials.extend(quick_and_deep(
         "expressions::sqlite".to_owned(),
         false,
         (500, 50_000),
@@ -161,7 +161,7 @@ fn main() {
             expressions::compare(sqlite(grammar.setup)?, grammar, seed(), count, deep)
         },
     ));
-    trials.extend(both(
+    trials.extend(quick_and_deep(
         "statements::sqlite".to_owned(),
         false,
         (200, 20_000),
@@ -170,13 +170,13 @@ fn main() {
     let no_postgres = !required && !found.iter().any(|there| there.dialect == Dialect::Postgres);
     trials.extend(migration_tests("postgres", no_postgres, postgres));
     trials.extend(migration_tests("sqlite", false, || sqlite("")));
-    trials.extend(both(
+    trials.extend(quick_and_deep(
         "shapes::postgres".to_owned(),
         no_postgres,
         (1_000, 100_000),
         |count, _| shapes::compare(postgres()?, Dialect::Postgres, seed(), count),
     ));
-    trials.extend(both(
+    trials.extend(quick_and_deep(
         "shapes::sqlite".to_owned(),
         false,
         (300, 30_000),
@@ -184,11 +184,11 @@ fn main() {
     ));
     for (name, journal) in [("sqlite", Journal::Rollback), ("sqlite_wal", Journal::Wal)] {
         trials.push(Trial::test(format!("projects::{name}"), move || {
-            let mut real = RealStage::open(&Target::Sqlite(journal))?;
-            let mut simulated = SimStage::new("simulated", sqlite_with(journal));
+            let mut real = LiveHarness::open(&Target::Sqlite(journal))?;
+            let mut simulated = SimHarness::new("simulated", sqlite_with(journal));
             projects::compare(name, &mut real, &mut simulated)
         }));
-        trials.extend(both(
+        trials.extend(quick_and_deep(
             format!("programs::{name}"),
             false,
             (60, 6_000),
@@ -196,38 +196,53 @@ fn main() {
         ));
     }
     for server in SERVERS {
-        let is_there = found.iter().any(|there| {
-            there.dialect == server.flavour.dialect()
+        let is_installed = found.iter().any(|there| {
+            there.dialect == server.flavor.dialect()
                 && server.version.is_none_or(|v| there.version.contains(v))
         });
-        let missing = !is_there && (!required || server.name == "mariadb_11_8");
+        let missing = !is_installed && (!required || server.name == "mariadb_11_8");
         trials.extend(migration_tests(server.name, missing, move || {
             innodb(server, "")
         }));
         let name = format!("expressions::{}", server.name);
-        trials.extend(both(name, missing, (300, 30_000), move |count, deep| {
-            let pair = innodb(server, server.grammar.setup)?;
-            expressions::compare(pair, server.grammar, seed(), count, deep)
-        }));
+        trials.extend(quick_and_deep(
+            name,
+            missing,
+            (300, 30_000),
+            move |count, deep| {
+                let pair = innodb(server, server.grammar.setup)?;
+                expressions::compare(pair, server.grammar, seed(), count, deep)
+            },
+        ));
         let name = format!("projects::{}", server.name);
         trials.push(
             Trial::test(name, move || {
                 let version = server.version.map(str::to_owned);
-                let mut real = RealStage::open(&Target::MySql(server.flavour, version))?;
-                let fresh = move || InnoDb::new(server.simulated);
-                let mut simulated = SimStage::new("simulated", fresh);
+                let mut real = LiveHarness::open(&Target::MySql(server.flavor, version))?;
+                let fresh = move || MySql::new(server.simulated);
+                let mut simulated = SimHarness::new("simulated", fresh);
                 projects::compare(server.name, &mut real, &mut simulated)
             })
             .with_ignored_flag(missing),
         );
         let name = format!("shapes::{}", server.name);
-        trials.extend(both(name, missing, (200, 20_000), move |count, _| {
-            shapes::compare(innodb(server, "")?, server.flavour.dialect(), seed(), count)
-        }));
+        trials.extend(quick_and_deep(
+            name,
+            missing,
+            (200, 20_000),
+            move |count, _| {
+                shapes::compare(innodb(server, "")?, server.flavor.dialect(), seed(), count)
+            },
+        ));
         let name = format!("statements::{}", server.name);
-        trials.extend(both(name, missing, (150, 15_000), move |count, deep| {
-            statements::compare(innodb(server, "")?, &statements::MYSQL, seed(), count, deep)
-        }));
+        trials.extend(quick_and_deep(
+            name,
+            missing,
+            (150, 15_000),
+            move |count, deep| {
+                statements::compare(innodb(server, "")?, &statements::MYSQL, seed(), count, deep)
+            },
+        ));
     }
     libtest_mimic::run(&arguments, trials).exit();
 }

@@ -6,26 +6,26 @@ use std::fmt::Write as _;
 use libtest_mimic::Failed;
 use rowlock::internals::model::Dialect;
 use rowlock::internals::model::schedule::{SessionId, Statement};
-use rowlock::internals::scenarios::harness::{Answer, Stage};
+use rowlock::internals::scenarios::harness::{Harness, StatementResult};
 
-use crate::grammar::Numbers;
-use crate::pair::{Pair, line_of};
+use crate::grammar::Rng;
+use crate::pair::{Pair, format_result};
 
 const SETUP: &str = "CREATE TABLE t (id INT PRIMARY KEY, v INT, s VARCHAR(9)); CREATE INDEX t_v ON t (v); \
     CREATE TABLE o (id INT PRIMARY KEY); INSERT INTO t VALUES (1, 0, 'x'), (2, 1, 'y')";
 
 /// What is asked of one kind of server, or of all.
-struct Questions {
+struct Cases {
     /// Scripts; each statement has its session in front.
     situations: &'static [&'static str],
     statements: &'static [&'static str],
     /// Scripts that stand by themselves.
-    singles: &'static [&'static str],
+    standalone: &'static [&'static str],
     /// With which a session gives back whatever it has.
     end: &'static str,
 }
 
-const EVERYWHERE: Questions = Questions {
+const COMMON: Cases = Cases {
     situations: &[
         "a BEGIN; a SELECT v FROM t WHERE id = 1",
         "a BEGIN; a UPDATE t SET v = 5 WHERE id = 1",
@@ -59,11 +59,11 @@ const EVERYWHERE: Questions = Questions {
         "DROP TABLE IF EXISTS u",
         "DROP TABLE t",
     ],
-    singles: &[],
+    standalone: &[],
     end: "",
 };
 
-const POSTGRES: Questions = Questions {
+const POSTGRES: Cases = Cases {
     situations: &[
         "a BEGIN; a LOCK t IN SHARE MODE",
         "a BEGIN; a ALTER TABLE t ADD w INT",
@@ -103,7 +103,7 @@ const POSTGRES: Questions = Questions {
         "SET lock_timeout = 0",
         "LISTEN x",
     ],
-    singles: &[
+    standalone: &[
         "b ALTER TABLE t ADD x NUMERIC(5, 2); a BEGIN ISOLATION LEVEL REPEATABLE READ; a SELECT 1; \
             b ALTER TABLE t ALTER x TYPE NUMERIC(9, 2); a SELECT count(*) FROM t",
         "b ALTER TABLE t ADD x NUMERIC(5, 2); a BEGIN ISOLATION LEVEL REPEATABLE READ; a SELECT 1; \
@@ -132,7 +132,7 @@ const POSTGRES: Questions = Questions {
     end: "COMMIT",
 };
 
-const INNODB: Questions = Questions {
+const INNODB: Cases = Cases {
     situations: &[
         "a LOCK TABLES t READ",
         "a LOCK TABLES t WRITE",
@@ -163,7 +163,7 @@ const INNODB: Questions = Questions {
         "TRUNCATE t",
         "ANALYZE TABLE t",
     ],
-    singles: &[
+    standalone: &[
         "a LOCK TABLES t WRITE, o WRITE; a RENAME TABLE t TO u, o TO t; b SELECT * FROM u; a DROP TABLE u",
         "a LOCK TABLES t WRITE; b SELECT * FROM t; a ALTER TABLE t RENAME TO u; a ALTER TABLE u ADD w INT",
         "a ALTER TABLE t ADD w INT DEFAULT 1, ADD UNIQUE (w)",
@@ -186,7 +186,7 @@ const INNODB: Questions = Questions {
     end: "COMMIT; UNLOCK TABLES",
 };
 
-const SQLITE: Questions = Questions {
+const SQLITE: Cases = Cases {
     situations: &["a BEGIN EXCLUSIVE", "a BEGIN; a ALTER TABLE t ADD w INT"],
     statements: &[
         "BEGIN IMMEDIATE",
@@ -198,7 +198,7 @@ const SQLITE: Questions = Questions {
         "PRAGMA user_version",
         "PRAGMA user_version = 7",
     ],
-    singles: &["a BEGIN IMMEDIATE; a BEGIN EXCLUSIVE; b SELECT * FROM t"],
+    standalone: &["a BEGIN IMMEDIATE; a BEGIN EXCLUSIVE; b SELECT * FROM t"],
     end: "COMMIT",
 };
 
@@ -217,16 +217,18 @@ fn scripts(dialect: Dialect, seed: u64, count: u64) -> Vec<String> {
         Dialect::Sqlite => (&SQLITE, "BEGIN"),
     };
     let mut end = String::new();
-    for who in ['a', 'b', 'c'] {
+    for session in ['a', 'b', 'c'] {
         for statement in own.end.split("; ") {
-            let _ = write!(end, "{who} {statement}; ");
+            let _ = write!(end, "{session} {statement}; ");
         }
     }
     end.push_str("c SELECT * FROM t ORDER BY 1; c SELECT * FROM u ORDER BY 1");
     let mut scripts = Vec::new();
-    for statement in EVERYWHERE.statements.iter().chain(own.statements) {
-        for situation in EVERYWHERE.situations.iter().chain(own.situations) {
-            scripts.extend(['a', 'b'].map(|who| format!("{situation}; {who} {statement}; {end}")));
+    for statement in COMMON.statements.iter().chain(own.statements) {
+        for situation in COMMON.situations.iter().chain(own.situations) {
+            scripts.extend(
+                ['a', 'b'].map(|session| format!("{situation}; {session} {statement}; {end}")),
+            );
         }
         scripts.extend(PROBES.map(|probe| format!("a {begin}; a {statement}; {probe}; {end}")));
         let snapshot = format!("a {begin}; a SELECT * FROM o; b UPDATE t SET v = 9 WHERE id = 1");
@@ -238,58 +240,62 @@ fn scripts(dialect: Dialect, seed: u64, count: u64) -> Vec<String> {
             "{writer}; b {statement}; c SELECT id FROM t WHERE id = 2; {end}"
         ));
     }
-    let mut numbers = Numbers::new(seed);
+    let mut rng = Rng::new(seed);
     while scripts.len() as u64 > count {
-        scripts.swap_remove(numbers.next(scripts.len()));
+        scripts.swap_remove(rng.next(scripts.len()));
     }
-    scripts.extend(own.singles.iter().map(|script| format!("{script}; {end}")));
+    scripts.extend(
+        own.standalone
+            .iter()
+            .map(|script| format!("{script}; {end}")),
+    );
     scripts
 }
 
 /// Of each statement, who is answered what before all are at rest again; `None` if something is refused.
-fn run(stage: &mut dyn Stage, script: &str) -> Result<Option<Vec<String>>, Failed> {
+fn run(harness: &mut dyn Harness, script: &str) -> Result<Option<Vec<String>>, Failed> {
     const NAMES: [&str; 3] = ["a", "b", "c"];
-    stage.reset(&[SETUP.to_owned()])?;
+    harness.reset(&[SETUP.to_owned()])?;
     for name in NAMES {
-        stage.connect(name, None)?;
+        harness.connect(name, None)?;
     }
     let mut waits = [false; NAMES.len()];
     let mut lines = Vec::new();
     for step in script.split("; ") {
-        let who = step.as_bytes()[0] - b'a';
-        if !std::mem::replace(&mut waits[usize::from(who)], true) {
+        let session = step.as_bytes()[0] - b'a';
+        if !std::mem::replace(&mut waits[usize::from(session)], true) {
             let statement = Statement {
                 sql: step[2..].into(),
                 args: Vec::new(),
                 batch: false,
             };
-            stage.send(SessionId(who), &statement)?;
+            harness.send(SessionId(session), &statement)?;
         }
-        let mut answers = Vec::new();
-        for completion in stage.settle(None)? {
-            let Answer::Exec(answer) = completion.answer else {
+        let mut results = Vec::new();
+        for completion in harness.settle(None)? {
+            let StatementResult::Exec(result) = completion.result else {
                 return Err("a statement was answered as a script".into());
             };
-            let tag = answer
+            let tag = result
                 .as_ref()
                 .map(|reply| reply.tag.clone())
                 .unwrap_or_default();
-            let Some(line) = line_of(answer) else {
+            let Some(line) = format_result(result) else {
                 return Ok(None);
             };
-            let who = usize::from(completion.session.0);
-            waits[who] = false;
-            answers.push(format!("{}: {tag} {line}", NAMES[who]));
+            let session = usize::from(completion.session.0);
+            waits[session] = false;
+            results.push(format!("{}: {tag} {line}", NAMES[session]));
         }
-        answers.sort();
-        lines.push(answers.join(" and "));
+        results.sort();
+        lines.push(results.join(" and "));
     }
     Ok(Some(lines))
 }
 
 /// Up to which statement the real database has to run a script to answer otherwise, and the two answers.
 fn difference(
-    real: &mut dyn Stage,
+    real: &mut dyn Harness,
     script: &str,
     simulated: &[String],
 ) -> Result<Option<(String, String)>, Failed> {
@@ -301,13 +307,13 @@ fn difference(
             return Ok(None);
         };
         let steps: Vec<_> = script.split("; ").take(at + 1).collect();
-        let answers = format!("  real: {}\n  simulated: {}", real[at], simulated[at]);
-        found = Some((steps.join("; "), answers));
+        let results = format!("  real: {}\n  simulated: {}", real[at], simulated[at]);
+        found = Some((steps.join("; "), results));
     }
     Ok(found)
 }
 
-fn is_known(server: &str, steps: &str) -> bool {
+fn is_known_difference(server: &str, steps: &str) -> bool {
     let lines = include_str!("migrations-differs.txt").lines();
     let mut known = lines.filter_map(|line| line.split_once(": "));
     known.any(|(servers, known)| known == steps && servers.split(' ').any(|name| name == server))
@@ -315,26 +321,26 @@ fn is_known(server: &str, steps: &str) -> bool {
 
 /// Compares so many scripts, or all if there are fewer.
 pub(crate) fn compare(server: &str, mut pair: Pair, seed: u64, count: u64) -> Result<(), Failed> {
-    let scripts = scripts(pair.real.stage.dialect(), seed, count);
+    let scripts = scripts(pair.real.harness.dialect(), seed, count);
     let (count, mut known, mut differences) = (scripts.len(), 0, Vec::new());
     for script in scripts {
-        let Some(simulated) = run(&mut *pair.simulated.stage, &script)? else {
-            pair.refused += 1;
+        let Some(simulated) = run(&mut *pair.simulated.harness, &script)? else {
+            pair.unsupported += 1;
             continue;
         };
-        match difference(&mut *pair.real.stage, &script, &simulated)? {
-            Some((steps, _)) if is_known(server, &steps) => known += 1,
-            Some((steps, answers)) => differences.push(format!("{steps}\n{answers}")),
+        match difference(&mut *pair.real.harness, &script, &simulated)? {
+            Some((steps, _)) if is_known_difference(server, &steps) => known += 1,
+            Some((steps, results)) => differences.push(format!("{steps}\n{results}")),
             None => {}
         }
     }
     differences.sort();
     let summary = format!(
         "{server}: {count} scripts, {} refused, {known} differ as known",
-        pair.refused
+        pair.unsupported
     );
     println!("{summary}");
-    match differences.is_empty() && pair.refused * 10 < count {
+    match differences.is_empty() && pair.unsupported * 10 < count {
         true => Ok(()),
         false => Err(format!("{}\n{summary}", differences.join("\n")).into()),
     }

@@ -2,56 +2,56 @@
 
 use libtest_mimic::Failed;
 use rowlock::internals::model::schedule::{SessionId, Statement};
-use rowlock::internals::model::{DbError, ErrorClass, Reply};
-use rowlock::internals::scenarios::harness::{Answer, Stage};
+use rowlock::internals::model::{DbError, ErrorClass, QueryResult};
+use rowlock::internals::scenarios::harness::{Harness, StatementResult};
 
 /// A stage with a session.
 pub(crate) struct Side {
-    pub(crate) stage: Box<dyn Stage>,
+    pub(crate) harness: Box<dyn Harness>,
     pub(crate) session: SessionId,
 }
 
 impl Side {
-    pub(crate) fn new(mut stage: Box<dyn Stage>, setup: &str) -> Result<Side, Failed> {
-        stage.reset(&[setup.to_owned()])?;
-        let session = stage.connect("a", None)?;
-        Ok(Side { stage, session })
+    pub(crate) fn new(mut harness: Box<dyn Harness>, setup: &str) -> Result<Side, Failed> {
+        harness.reset(&[setup.to_owned()])?;
+        let session = harness.connect("a", None)?;
+        Ok(Side { harness, session })
     }
 
     /// Begins anew, with what these statements make.
     pub(crate) fn reset(&mut self, setup: &[String]) -> Result<(), Failed> {
-        self.stage.reset(setup)?;
-        self.session = self.stage.connect("a", None)?;
+        self.harness.reset(setup)?;
+        self.session = self.harness.connect("a", None)?;
         Ok(())
     }
 
     /// The answer as a line; `None` if it is refused.
-    pub(crate) fn ask(&mut self, sql: &str) -> Result<Option<String>, Failed> {
-        self.answer(sql).map(line_of)
+    pub(crate) fn execute_to_line(&mut self, sql: &str) -> Result<Option<String>, Failed> {
+        self.execute(sql).map(format_result)
     }
 
     /// The answer as it is.
-    pub(crate) fn answer(&mut self, sql: &str) -> Result<Result<Reply, DbError>, Failed> {
+    pub(crate) fn execute(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, Failed> {
         let statement = Statement {
             sql: sql.into(),
             args: Vec::new(),
             batch: false,
         };
-        self.stage.send(self.session, &statement)?;
-        let mut completions = self.stage.settle(None)?;
+        self.harness.send(self.session, &statement)?;
+        let mut completions = self.harness.settle(None)?;
         if completions.len() != 1 {
             return Err(format!("`{sql}` has no answer").into());
         }
-        match completions.remove(0).answer {
-            Answer::Exec(answer) => Ok(answer),
-            Answer::Batch(_) => Err("a statement was answered as a script".into()),
+        match completions.remove(0).result {
+            StatementResult::Exec(result) => Ok(result),
+            StatementResult::Batch(_) => Err("a statement was answered as a script".into()),
         }
     }
 }
 
 /// An answer as a line; `None` if it is refused.
-pub(crate) fn line_of(answer: Result<Reply, DbError>) -> Option<String> {
-    match answer {
+pub(crate) fn format_result(result: Result<QueryResult, DbError>) -> Option<String> {
+    match result {
         Ok(reply) if reply.columns.is_empty() => Some(format!("{} rows", reply.affected)),
         Ok(reply) => {
             let types: Vec<_> = reply.columns.iter().map(|c| &*c.type_name).collect();
@@ -70,7 +70,7 @@ pub(crate) fn line_of(answer: Result<Reply, DbError>) -> Option<String> {
 pub(crate) struct Pair {
     pub(crate) real: Side,
     pub(crate) simulated: Side,
-    pub(crate) refused: usize,
+    pub(crate) unsupported: usize,
 }
 
 /// A statement that the two answer differently.
@@ -83,11 +83,11 @@ pub(crate) struct Difference {
 impl Pair {
     /// How the two answer a statement, if not alike.
     pub(crate) fn difference(&mut self, sql: &str) -> Result<Option<Difference>, Failed> {
-        let Some(simulated) = self.simulated.ask(sql)? else {
-            self.refused += 1;
+        let Some(simulated) = self.simulated.execute_to_line(sql)? else {
+            self.unsupported += 1;
             return Ok(None);
         };
-        let real = self.real.ask(sql)?.unwrap_or_default();
+        let real = self.real.execute_to_line(sql)?.unwrap_or_default();
         Ok((real != simulated).then(|| Difference {
             sql: sql.to_owned(),
             real,

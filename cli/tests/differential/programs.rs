@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use libtest_mimic::Failed;
 use rowlock::internals::model::schedule::{SessionId, Statement};
 use rowlock::internals::model::{DbError, Value};
-use rowlock::internals::real::{Journal, RealStage, Target};
-use rowlock::internals::scenarios::harness::{Answer, Stage};
-use rowlock::internals::sim::harness::SimStage;
+use rowlock::internals::real::{Journal, LiveHarness, Target};
+use rowlock::internals::scenarios::harness::{Harness, StatementResult};
+use rowlock::internals::sim::harness::SimHarness;
 
-use crate::grammar::Numbers;
-use crate::pair::line_of;
+use crate::grammar::Rng;
+use crate::pair::format_result;
 
 const SETUP: &str = "CREATE TABLE a (id INTEGER PRIMARY KEY, v INT NOT NULL, k INT UNIQUE); \
     CREATE TABLE b (id INTEGER PRIMARY KEY, a INT REFERENCES a (id) ON DELETE CASCADE, \
@@ -95,30 +95,30 @@ struct Program {
 }
 
 impl Program {
-    fn random(numbers: &mut Numbers) -> Program {
-        let sessions = 2 + numbers.next(2);
-        let polls = (0..sessions).map(|_| numbers.next(4) == 0).collect();
+    fn random(rng: &mut Rng) -> Program {
+        let sessions = 2 + rng.next(2);
+        let polls = (0..sessions).map(|_| rng.next(4) == 0).collect();
         let mut open: Vec<Vec<String>> = Vec::new();
         for _ in 0..sessions {
             let mut own = Vec::new();
-            let block = numbers.next(4) > 0;
+            let block = rng.next(4) > 0;
             if block {
-                own.push(numbers.pick(&BEGINS).to_owned());
+                own.push(rng.pick(&BEGINS).to_owned());
             }
-            for _ in 0..1 + numbers.next(5) {
-                let text = numbers.pick(&STATEMENTS);
-                let number = (1 + numbers.next(4)).to_string();
+            for _ in 0..1 + rng.next(5) {
+                let text = rng.pick(&STATEMENTS);
+                let number = (1 + rng.next(4)).to_string();
                 own.push(text.replace('#', &number));
             }
             if block {
-                own.push(numbers.pick(&ENDS).to_owned());
+                own.push(rng.pick(&ENDS).to_owned());
             }
             own.reverse();
             open.push(own);
         }
         let mut steps = Vec::new();
         while open.iter().any(|own| !own.is_empty()) {
-            let session = numbers.next(sessions);
+            let session = rng.next(sessions);
             if let Some(sql) = open[session].pop() {
                 steps.push((session, sql));
             }
@@ -129,32 +129,32 @@ impl Program {
 
 /// Runs a program: a line for every step, and for what is there in the end. `None`: refused.
 fn run(
-    stage: &mut dyn Stage,
+    harness: &mut dyn Harness,
     program: &Program,
     is_real: bool,
 ) -> Result<Option<Vec<String>>, Failed> {
-    stage.reset(&[SETUP.to_owned()])?;
+    harness.reset(&[SETUP.to_owned()])?;
     let mut sessions = Vec::new();
     for (i, polls) in program.polls.iter().enumerate() {
-        let session = stage.connect(&format!("s{i}"), None)?;
+        let session = harness.connect(&format!("s{i}"), None)?;
         sessions.push(session);
         if *polls {
             let pragma = format!("PRAGMA busy_timeout = {}", TIMEOUT.as_millis());
-            step(stage, session, &pragma, is_real)?;
+            step(harness, session, &pragma, is_real)?;
         }
     }
     let mut lines = Vec::new();
     for (session, sql) in &program.steps {
-        match step(stage, sessions[*session], sql, is_real)? {
+        match step(harness, sessions[*session], sql, is_real)? {
             Some(line) => lines.push(line),
             None => return Ok(None),
         }
     }
     for session in &sessions {
-        step(stage, *session, "ROLLBACK", is_real)?;
+        step(harness, *session, "ROLLBACK", is_real)?;
     }
     for table in ["a", "b", "c"] {
-        let reply = stage.query(&format!("SELECT * FROM {table} ORDER BY 1, 2"));
+        let reply = harness.query(&format!("SELECT * FROM {table} ORDER BY 1, 2"));
         lines.push(match reply? {
             Ok(reply) => format!("{table}: {:?}", reply.rows),
             Err(error) => format!("{table}: error {}", error.code),
@@ -164,7 +164,7 @@ fn run(
 }
 
 fn step(
-    stage: &mut dyn Stage,
+    harness: &mut dyn Harness,
     session: SessionId,
     sql: &str,
     is_real: bool,
@@ -175,24 +175,24 @@ fn step(
         batch: false,
     };
     let begun = Instant::now();
-    stage.send(session, &statement)?;
-    let mut completions = stage.settle(None)?;
+    harness.send(session, &statement)?;
+    let mut completions = harness.settle(None)?;
     let mut waited = is_real && begun.elapsed() >= TIMEOUT * 9 / 10;
     if completions.is_empty() && !is_real {
         waited = true;
-        stage.advance(TIMEOUT * 2)?;
-        completions = stage.settle(None)?;
+        harness.advance(TIMEOUT * 2)?;
+        completions = harness.settle(None)?;
     }
     let Some(completion) = completions.pop() else {
         return Err(format!("`{sql}` has no answer").into());
     };
-    let Answer::Exec(answer) = completion.answer else {
+    let StatementResult::Exec(result) = completion.result else {
         return Err("a statement was answered as a script".into());
     };
     // A slow answer that is not that it is busy may be the machine's.
     let busy = |error: &DbError| matches!(&*error.code, "5" | "517");
-    let waited = waited && answer.as_ref().is_err_and(busy);
-    Ok(line_of(answer).map(|line| match waited {
+    let waited = waited && result.as_ref().is_err_and(busy);
+    Ok(format_result(result).map(|line| match waited {
         true => format!("{line} after polling"),
         false => line,
     }))
@@ -203,16 +203,16 @@ fn difference(real: &[String], simulated: &[String]) -> Option<usize> {
     (0..real.len().max(simulated.len())).find(|i| real.get(*i) != simulated.get(*i))
 }
 
-struct Stages {
-    real: RealStage,
-    simulated: SimStage,
+struct Harnesses {
+    real: LiveHarness,
+    simulated: SimHarness,
 }
 
 /// What the two said.
-type Told = (Vec<String>, Vec<String>);
+type Transcripts = (Vec<String>, Vec<String>);
 
-impl Stages {
-    fn told(&mut self, program: &Program) -> Result<Option<Told>, Failed> {
+impl Harnesses {
+    fn run_on_both(&mut self, program: &Program) -> Result<Option<Transcripts>, Failed> {
         let Some(simulated) = run(&mut self.simulated, program, false)? else {
             return Ok(None);
         };
@@ -221,13 +221,13 @@ impl Stages {
     }
 
     /// Leaves out steps as long as the two still differ.
-    fn smaller(&mut self, mut program: Program) -> Result<Program, Failed> {
+    fn shrink(&mut self, mut program: Program) -> Result<Program, Failed> {
         let mut i = 0;
         while i < program.steps.len() {
             let mut less = program.clone();
             less.steps.remove(i);
             let differ = self
-                .told(&less)?
+                .run_on_both(&less)?
                 .is_some_and(|(real, simulated)| real != simulated);
             match differ {
                 true => program = less,
@@ -240,16 +240,16 @@ impl Stages {
 
 /// Runs so many programs, and shows those that differ.
 pub(crate) fn compare(journal: Journal, seed: u64, count: u64) -> Result<(), Failed> {
-    let mut stages = Stages {
-        real: RealStage::open(&Target::Sqlite(journal))?,
-        simulated: SimStage::new("simulated SQLite", crate::sqlite_with(journal)),
+    let mut harnesses = Harnesses {
+        real: LiveHarness::open(&Target::Sqlite(journal))?,
+        simulated: SimHarness::new("simulated SQLite", crate::sqlite_with(journal)),
     };
-    let mut numbers = Numbers::new(seed);
+    let mut rng = Rng::new(seed);
     let (mut refused, mut differ) = (0, 0);
     let mut shown = String::new();
     for _ in 0..count {
-        let program = Program::random(&mut numbers);
-        let Some((real, simulated)) = stages.told(&program)? else {
+        let program = Program::random(&mut rng);
+        let Some((real, simulated)) = harnesses.run_on_both(&program)? else {
             refused += 1;
             continue;
         };
@@ -260,8 +260,8 @@ pub(crate) fn compare(journal: Journal, seed: u64, count: u64) -> Result<(), Fai
         if differ > 8 {
             continue;
         }
-        let program = stages.smaller(program)?;
-        let Some((real, simulated)) = stages.told(&program)? else {
+        let program = harnesses.shrink(program)?;
+        let Some((real, simulated)) = harnesses.run_on_both(&program)? else {
             continue;
         };
         let at = difference(&real, &simulated).unwrap_or(0);

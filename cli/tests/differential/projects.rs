@@ -12,8 +12,8 @@ use std::path::Path;
 
 use libtest_mimic::Failed;
 use rowlock::internals::model::schedule::{SessionId, Statement};
-use rowlock::internals::model::{DbError, ErrorClass, Reply};
-use rowlock::internals::scenarios::harness::{Answer, Stage};
+use rowlock::internals::model::{DbError, ErrorClass, QueryResult};
+use rowlock::internals::scenarios::harness::{Harness, StatementResult};
 
 /// A statement of a program.
 struct Step {
@@ -88,14 +88,14 @@ fn programs(database: &str) -> Result<Vec<Program>, Failed> {
 }
 
 /// An answer as a line; `None` if it is refused.
-fn told(answer: Answer) -> Option<String> {
-    let Answer::Exec(answer) = answer else {
+fn format_response(answer: StatementResult) -> Option<String> {
+    let StatementResult::Exec(answer) = answer else {
         return Some("a script".to_owned());
     };
-    line(answer)
+    format_result(answer)
 }
 
-fn line(answer: Result<Reply, DbError>) -> Option<String> {
+fn format_result(answer: Result<QueryResult, DbError>) -> Option<String> {
     match answer {
         Err(error) if error.class == ErrorClass::Unsupported => None,
         Err(error) => Some(format!("error {}: {}", error.code, error.message)),
@@ -111,7 +111,7 @@ fn line(answer: Result<Reply, DbError>) -> Option<String> {
 
 /// A stage on which a program runs.
 struct Side<'a> {
-    stage: &'a mut dyn Stage,
+    harness: &'a mut dyn Harness,
     sessions: BTreeMap<String, SessionId>,
 }
 
@@ -120,7 +120,7 @@ impl Side<'_> {
         if let Some(session) = self.sessions.get(name) {
             return Ok(*session);
         }
-        let session = self.stage.connect(name, None)?;
+        let session = self.harness.connect(name, None)?;
         self.sessions.insert(name.to_owned(), session);
         Ok(session)
     }
@@ -137,17 +137,17 @@ impl Side<'_> {
             args: Vec::new(),
             batch: false,
         };
-        self.stage.send(session, &statement)?;
+        self.harness.send(session, &statement)?;
         let mut lines = Vec::new();
-        for completion in self.stage.settle(None)? {
-            let Some(answer) = told(completion.answer) else {
+        for completion in self.harness.settle(None)? {
+            let Some(answer) = format_response(completion.result) else {
                 return Ok(None);
             };
             lines.push(format!("{} {answer}", self.name(completion.session)));
         }
         // Who is served first of several that go on is open.
         lines.sort();
-        for blocked in self.stage.blocked()? {
+        for blocked in self.harness.blocked()? {
             let blockers: Vec<_> = blocked.blockers.iter().map(|b| self.name(*b)).collect();
             lines.push(format!(
                 "{} waits for {}",
@@ -158,58 +158,58 @@ impl Side<'_> {
         Ok(Some(lines.join("; ")))
     }
 
-    fn waits(&mut self, session: SessionId) -> Result<bool, Failed> {
-        Ok(self.stage.blocked()?.iter().any(|b| b.session == session))
+    fn is_blocked(&mut self, session: SessionId) -> Result<bool, Failed> {
+        Ok(self.harness.blocked()?.iter().any(|b| b.session == session))
     }
 }
 
 /// Runs all programs for a database on both.
 pub(crate) fn compare(
     database: &str,
-    real: &mut dyn Stage,
-    simulated: &mut dyn Stage,
+    real: &mut dyn Harness,
+    simulated: &mut dyn Harness,
 ) -> Result<(), Failed> {
-    let (mut asked, mut told) = (0, String::new());
+    let (mut statement_count, mut report) = (0, String::new());
     for program in programs(database)? {
         real.reset(&[])?;
         simulated.reset(&[])?;
         let mut real = Side {
-            stage: real,
+            harness: real,
             sessions: BTreeMap::new(),
         };
         let mut simulated = Side {
-            stage: simulated,
+            harness: simulated,
             sessions: BTreeMap::new(),
         };
         for step in &program.steps {
             let session = simulated.session(&step.session)?;
             real.session(&step.session)?;
-            if simulated.waits(session)? {
+            if simulated.is_blocked(session)? {
                 continue;
             }
-            asked += 1;
+            statement_count += 1;
             let head = format!("\n{}\n  {}: {}\n", program.name, step.session, step.sql);
             let answer = simulated.send(session, &step.sql)?;
             if answer.is_none() != step.refused {
-                told.push_str(&format!("{head}    refused: {}\n", answer.is_none()));
+                report.push_str(&format!("{head}    refused: {}\n", answer.is_none()));
             }
             let Some(answer) = answer else {
                 continue;
             };
-            let right = real.send(session, &step.sql)?.unwrap_or_default();
-            if (right != answer) != step.differs {
-                told.push_str(&format!(
-                    "{head}    real:      {right}\n    simulated: {answer}\n"
+            let expected = real.send(session, &step.sql)?.unwrap_or_default();
+            if (expected != answer) != step.differs {
+                report.push_str(&format!(
+                    "{head}    real:      {expected}\n    simulated: {answer}\n"
                 ));
-                if right.contains("waits") != answer.contains("waits") {
+                if expected.contains("waits") != answer.contains("waits") {
                     break;
                 }
             }
         }
     }
-    println!("{database}: {asked} statements");
-    match told.is_empty() {
+    println!("{database}: {statement_count} statements");
+    match report.is_empty() {
         true => Ok(()),
-        false => Err(told.into()),
+        false => Err(report.into()),
     }
 }

@@ -12,16 +12,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use libtest_mimic::Failed;
 use rowlock::internals::model::{Dialect, ErrorClass};
 
-use crate::grammar::Numbers;
+use crate::grammar::Rng;
 use crate::pair::{Difference, Pair, Side};
 use rules::{Rules, Shape};
 
 /// So many statements are asked of one set of tables.
-const ROUND: u64 = 50;
+const STATEMENTS_PER_SCHEMA: u64 = 50;
 /// Statements of more forms take long, and tell no more.
-const LARGEST: usize = 120;
+const MAX_SIZE: usize = 120;
 /// After so many differences the test ends.
-const SHOWN: usize = 12;
+const MAX_DIFFERENCES: usize = 12;
 
 const CONTENTS: &str =
     "SELECT 1, a.* FROM a UNION ALL SELECT 2, b.* FROM b UNION ALL SELECT 3, c.* FROM c";
@@ -33,46 +33,46 @@ pub(crate) fn compare(
     seed: u64,
     count: u64,
 ) -> Result<(), Failed> {
-    let rules = Rules::of(match dialect {
+    let rules = Rules::for_product(match dialect {
         Dialect::Postgres => 'p',
         Dialect::MySql => 'm',
         Dialect::MariaDb => 'a',
         Dialect::Sqlite => 's',
     });
-    let mut numbers = Numbers::new(seed);
+    let mut rng = Rng::new(seed);
     let mut setup = Vec::new();
-    let mut shown = Vec::new();
+    let mut differences = Vec::new();
     let (mut done, mut rejected) = (0, 0);
-    while done < count && shown.len() < SHOWN {
-        let rule = numbers.pick(&["query", "query", "sorted", "write"]);
-        let mut shape = rules.grow(rule, 0, &mut numbers);
-        if shape.size() > LARGEST {
+    while done < count && differences.len() < MAX_DIFFERENCES {
+        let rule = rng.pick(&["query", "query", "sorted", "write"]);
+        let mut shape = rules.generate(rule, 0, &mut rng);
+        if shape.size() > MAX_SIZE {
             continue;
         }
-        if done % ROUND == 0 {
-            setup = tables(&rules, &mut numbers);
+        if done % STATEMENTS_PER_SCHEMA == 0 {
+            setup = generate_tables(&rules, &mut rng);
             pair.real.reset(&setup)?;
             if matches!(dialect, Dialect::MySql | Dialect::MariaDb) {
                 // With a derived table merged into an outer join, both let rows pass whose WHERE is NULL.
                 pair.real
-                    .ask("SET optimizer_switch = 'derived_merge=off'")?;
+                    .execute_to_line("SET optimizer_switch = 'derived_merge=off'")?;
             }
             pair.simulated.reset(&setup)?;
         }
         done += 1;
-        let Some(mut answers) = ask_both(&mut pair, &setup, &shape)? else {
-            pair.refused += 1;
+        let Some(mut results) = run_on_both(&mut pair, &setup, &shape)? else {
+            pair.unsupported += 1;
             continue;
         };
-        if answers.real == answers.simulated {
-            rejected += u64::from(answers.real.starts_with("error"));
+        if results.real == results.simulated {
+            rejected += u64::from(results.real.starts_with("error"));
             continue;
         }
         'simpler: loop {
-            for other in rules.simpler(&shape, &mut Numbers::new(done)) {
-                let found = ask_both(&mut pair, &setup, &other)?;
+            for other in rules.shrink(&shape, &mut Rng::new(done)) {
+                let found = run_on_both(&mut pair, &setup, &other)?;
                 if let Some(found) = found.filter(|found| found.real != found.simulated) {
-                    (shape, answers) = (other, found);
+                    (shape, results) = (other, found);
                     continue 'simpler;
                 }
             }
@@ -82,60 +82,60 @@ pub(crate) fn compare(
             sql,
             real,
             simulated,
-        } = answers;
+        } = results;
         let setup = setup.join("; ");
-        shown.push(format!(
+        differences.push(format!(
             "{sql}\n  real:      {real}\n  simulated: {simulated}\n  after: {setup}\n"
         ));
     }
     println!(
         "{done} statements, {} refused, {rejected} errors on both sides",
-        pair.refused
+        pair.unsupported
     );
-    match shown.len() {
+    match differences.len() {
         0 => Ok(()),
-        differ => Err(format!("{differ} of {done} differ\n{}", shown.concat()).into()),
+        differ => Err(format!("{differ} of {done} differ\n{}", differences.concat()).into()),
     }
 }
 
 /// What makes the tables `a`, `b` and `c`, and the view `w`.
-fn tables(rules: &Rules, numbers: &mut Numbers) -> Vec<String> {
-    let mut dice = Numbers::new(numbers.next(usize::MAX) as u64);
-    let mut text = |rule| rules.grow(rule, 0, numbers).text();
+fn generate_tables(rules: &Rules, rng: &mut Rng) -> Vec<String> {
+    let mut table_rng = Rng::new(rng.next(usize::MAX) as u64);
+    let mut text = |rule| rules.generate(rule, 0, rng).text();
     let mut setup = Vec::new();
     for (table, rule) in [("a", "keyed"), ("b", "create"), ("c", "create")] {
-        let mut made: Vec<_> = text(rule).split("; ").map(str::to_owned).collect();
-        let stored: &[&str] = match made.len() {
+        let mut statements: Vec<_> = text(rule).split("; ").map(str::to_owned).collect();
+        let stored: &[&str] = match statements.len() {
             1 => &["%"],
             _ => &["%1", "%2", "%3"],
         };
-        for index in 0..dice.next(4) {
-            let (on, keys) = (dice.pick(stored), text("indexed"));
-            made.push(format!("CREATE INDEX %_{index} ON {on} {keys}"));
+        for index in 0..table_rng.next(4) {
+            let (on, keys) = (table_rng.pick(stored), text("indexed"));
+            statements.push(format!("CREATE INDEX %_{index} ON {on} {keys}"));
         }
         let mut ids = vec![1, 2, 3, 4, 5, 6];
         let mut rows = Vec::new();
-        for _ in 0..[0, 1, 3, 4, 4, 5, 5, 5, 6, 6][dice.next(10)] {
-            let id = ids.remove(dice.next(ids.len()));
+        for _ in 0..[0, 1, 3, 4, 4, 5, 5, 5, 6, 6][table_rng.next(10)] {
+            let id = ids.remove(table_rng.next(ids.len()));
             let (k, v, s) = (text("value"), text("value"), text("word"));
             rows.push(format!("({id}, {k}, {v}, {s})"));
         }
         if let Some(first) = rows.first() {
-            let has_no_key = made[0].contains("(id int,");
+            let has_no_key = statements[0].contains("(id int,");
             rows.extend(has_no_key.then(|| first.clone()));
-            made.push(format!("INSERT INTO % VALUES {}", rows.join(", ")));
+            statements.push(format!("INSERT INTO % VALUES {}", rows.join(", ")));
         }
-        if stored.len() == 1 && dice.next(4) == 0 {
-            made.push(text("analyse"));
+        if stored.len() == 1 && table_rng.next(4) == 0 {
+            statements.push(text("analyse"));
         }
-        setup.extend(made.iter().map(|sql| sql.replace('%', table)));
+        setup.extend(statements.iter().map(|sql| sql.replace('%', table)));
     }
     setup.push(format!("CREATE VIEW w AS {}", text("viewed")));
     setup
 }
 
 /// What the two answer, alike or not; `None` if the simulator refuses.
-fn ask_both(
+fn run_on_both(
     pair: &mut Pair,
     setup: &[String],
     shape: &Shape,
@@ -162,18 +162,18 @@ fn ask_both(
 /// The answer to a statement, and what a write leaves in the tables before it is rolled back.
 fn outcome(side: &mut Side, shape: &Shape) -> Result<Option<String>, Failed> {
     if shape.rule != "write" {
-        return line(side, &shape.text(), shape.rule == "sorted");
+        return result_line(side, &shape.text(), shape.rule == "sorted");
     }
-    side.ask("BEGIN")?;
-    let answer = line(side, &shape.text(), false)?;
-    let contents = line(side, CONTENTS, false)?.ok_or("the tables cannot be read")?;
-    side.ask("ROLLBACK")?;
-    Ok(answer.map(|answer| format!("{answer}, then {contents}")))
+    side.execute_to_line("BEGIN")?;
+    let result = result_line(side, &shape.text(), false)?;
+    let contents = result_line(side, CONTENTS, false)?.ok_or("the tables cannot be read")?;
+    side.execute_to_line("ROLLBACK")?;
+    Ok(result.map(|result| format!("{result}, then {contents}")))
 }
 
 /// An answer as a line, without types, which are the matter of `expressions`; `None` if it is refused.
-fn line(side: &mut Side, sql: &str, is_sorted: bool) -> Result<Option<String>, Failed> {
-    let reply = match side.answer(sql)? {
+fn result_line(side: &mut Side, sql: &str, is_sorted: bool) -> Result<Option<String>, Failed> {
+    let reply = match side.execute(sql)? {
         Ok(reply) => reply,
         Err(error) if error.class == ErrorClass::Unsupported => return Ok(None),
         Err(error) => return Ok(Some(format!("error {}", error.code))),

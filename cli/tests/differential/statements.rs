@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use libtest_mimic::Failed;
 
-use crate::grammar::Numbers;
+use crate::grammar::Rng;
 use crate::pair::Pair;
 
 /// What the statements of one product are made of. Letters in braces stand for one of a list.
@@ -286,16 +286,16 @@ pub(crate) const SQLITE: Program = Program {
 };
 
 /// A statement: its form, and the text.
-fn statement(program: &Program, numbers: &mut Numbers) -> (&'static str, String) {
-    let form = program.statements[numbers.next(program.statements.len())];
+fn statement(program: &Program, rng: &mut Rng) -> (&'static str, String) {
+    let template = program.statements[rng.next(program.statements.len())];
     let mut text = String::new();
-    let mut rest = form;
+    let mut rest = template;
     while let Some(hole) = rest.find('{') {
         text.push_str(&rest[..hole]);
         let letter = rest[hole + 1..].chars().next();
         let list = program.lists.iter().find(|(name, _)| Some(*name) == letter);
         if let Some((_, list)) = list {
-            text.push_str(numbers.pick(list));
+            text.push_str(rng.pick(list));
         }
         rest = &rest[hole + 3..];
     }
@@ -308,11 +308,11 @@ fn statement(program: &Program, numbers: &mut Numbers) -> (&'static str, String)
             .replace("GROUP_CONCAT(s ORDER BY id)", "group_concat(s)")
             .replace("DEFAULT", "1");
     }
-    (form, text)
+    (template, text)
 }
 
 /// Forms whose differences are known and not settled yet: asked only in the deep profile.
-const KNOWN: &[&str] = &[
+const KNOWN_DIFFERENCES: &[&str] = &[
     // Which automatic numbers rows get that INSERT IGNORE leaves out, and what follows from that.
     "INSERT {i}INTO p (k, n) SELECT a * 10, c FROM q",
     "INSERT {i}INTO p (id, k, n) VALUES ({#}, {v}, 1), (NULL, {v}, 2)",
@@ -340,33 +340,33 @@ pub(crate) fn compare(
     count: u64,
     deep: bool,
 ) -> Result<(), Failed> {
-    let mut numbers = Numbers::new(seed);
+    let mut rng = Rng::new(seed);
     for sql in program.setup {
-        fine(&mut pair, sql)?;
+        execute_on_both(&mut pair, sql)?;
     }
     let mut kinds: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let mut differences = 0;
     let mut done = 0;
     while done < count {
         for sql in program.reset {
-            fine(&mut pair, sql)?;
+            execute_on_both(&mut pair, sql)?;
         }
         let mut before: Vec<String> = Vec::new();
         for _ in 0..3 {
             done += 1;
-            let (form, sql) = statement(program, &mut numbers);
-            if !deep && KNOWN.contains(&form) {
+            let (template, sql) = statement(program, &mut rng);
+            if !deep && KNOWN_DIFFERENCES.contains(&template) {
                 continue;
             }
             // What the simulator refuses is not sent to the server: the states would differ.
             let mut found = pair.difference(&sql)?;
             if found.is_none() {
-                found = state(&mut pair)?;
+                found = compare_tables(&mut pair)?;
             }
             before.push(sql);
             let Some(difference) = found else { continue };
             differences += 1;
-            kinds.entry(form).or_default().push(format!(
+            kinds.entry(template).or_default().push(format!(
                 "  {}\n    {}\n    real:      {}\n    simulated: {}\n",
                 before.join("; "),
                 difference.sql,
@@ -376,22 +376,22 @@ pub(crate) fn compare(
             break;
         }
     }
-    println!("{done} statements, {} refused", pair.refused);
+    println!("{done} statements, {} refused", pair.unsupported);
     if differences == 0 {
         return Ok(());
     }
     let mut kinds: Vec<_> = kinds.into_iter().collect();
-    kinds.sort_by_key(|(form, found)| (usize::MAX - found.len(), *form));
+    kinds.sort_by_key(|(template, found)| (usize::MAX - found.len(), *template));
     let mut message = format!("{differences} of {done} differ\n");
-    for (form, found) in &kinds {
-        message.push_str(&format!("{} x `{form}`\n", found.len()));
+    for (template, found) in &kinds {
+        message.push_str(&format!("{} x `{template}`\n", found.len()));
         message.extend(found.iter().take(2).map(String::as_str));
     }
     Err(message.into())
 }
 
 /// The rows of both tables, if they differ.
-fn state(pair: &mut Pair) -> Result<Option<crate::pair::Difference>, Failed> {
+fn compare_tables(pair: &mut Pair) -> Result<Option<crate::pair::Difference>, Failed> {
     for sql in [
         "SELECT * FROM p ORDER BY id",
         "SELECT * FROM q ORDER BY a, b",
@@ -404,11 +404,11 @@ fn state(pair: &mut Pair) -> Result<Option<crate::pair::Difference>, Failed> {
 }
 
 /// A statement that both must take.
-fn fine(pair: &mut Pair, sql: &str) -> Result<(), Failed> {
+fn execute_on_both(pair: &mut Pair, sql: &str) -> Result<(), Failed> {
     for side in [&mut pair.real, &mut pair.simulated] {
-        let answer = side.ask(sql)?;
-        if answer.as_ref().is_none_or(|line| line.starts_with("error")) {
-            return Err(format!("`{sql}`: {answer:?}").into());
+        let result = side.execute_to_line(sql)?;
+        if result.as_ref().is_none_or(|line| line.starts_with("error")) {
+            return Err(format!("`{sql}`: {result:?}").into());
         }
     }
     Ok(())

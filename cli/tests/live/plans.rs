@@ -2,17 +2,17 @@
 //! and `EXPLAIN` on the server against what the simulator chooses.
 
 use libtest_mimic::Failed;
-use rowlock::internals::engine::database::{Answer, Database, Progress, Request};
+use rowlock::internals::engine::database::{Database, Progress, Request, Response};
 use rowlock::internals::postgres::Postgres;
 use rowlock::internals::real::server::PostgresServer;
-use rowlock::internals::real::{RealHost, RealSession};
+use rowlock::internals::real::{LiveHost, LiveSession};
 use rowlock::{Host, Session, Value};
 
 /// Numbers at random, the same ones for the same seed (xorshift).
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: usize) -> usize {
+impl Rng {
+    fn below(&mut self, sides: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -20,11 +20,11 @@ impl Dice {
     }
 
     fn pick<'a>(&mut self, list: &[&'a str]) -> &'a str {
-        list[self.roll(list.len())]
+        list[self.below(list.len())]
     }
 
     fn chance(&mut self, percent: usize) -> bool {
-        self.roll(100) < percent
+        self.below(100) < percent
     }
 }
 
@@ -84,41 +84,41 @@ const ORDERS: [&str; 12] = [
 ];
 
 /// A table `name` with some indexes and rows, in the order in which they are made.
-fn table(dice: &mut Dice, name: &str) -> Vec<String> {
-    let key = dice.pick(&["int", "bigint"]);
-    let payload = dice.pick(&["", ", payload text", ", payload jsonb, note varchar(50)"]);
-    let mut made = vec![format!(
+fn table(rng: &mut Rng, name: &str) -> Vec<String> {
+    let key = rng.pick(&["int", "bigint"]);
+    let payload = rng.pick(&["", ", payload text", ", payload jsonb, note varchar(50)"]);
+    let mut setup = vec![format!(
         "CREATE TABLE {name} (id {key} PRIMARY KEY, queue text NOT NULL, state text NOT NULL, \
          priority int NOT NULL, run_at timestamptz NOT NULL, attempts int NOT NULL, \
          owner bigint{}, done boolean NOT NULL{payload})",
-        dice.pick(&["", " UNIQUE"]),
+        rng.pick(&["", " UNIQUE"]),
     )];
-    let rows = [0, 1, 3, 3, 5, 5, 30][dice.roll(7)];
+    let rows = [0, 1, 3, 3, 5, 5, 30][rng.below(7)];
     let insert = format!(
         "INSERT INTO {name} SELECT g, 'a', 'ready', 0, '2025-06-01', 0, NULL, false \
          FROM generate_series(1, {rows}) g"
     );
-    let first = dice.chance(20);
+    let first = rng.chance(20);
     if first {
-        made.push(insert.clone());
+        setup.push(insert.clone());
     }
-    for i in 0..dice.roll(4) {
-        let unique = if dice.chance(5) { "UNIQUE " } else { "" };
-        let on = dice.pick(&INDEXES);
+    for i in 0..rng.below(4) {
+        let unique = if rng.chance(5) { "UNIQUE " } else { "" };
+        let on = rng.pick(&INDEXES);
         let unique = if on.contains("id") { unique } else { "" };
-        made.push(format!("CREATE {unique}INDEX {name}_i{i} ON {name} {on}"));
+        setup.push(format!("CREATE {unique}INDEX {name}_i{i} ON {name} {on}"));
     }
     if !first {
-        made.push(insert);
+        setup.push(insert);
     }
-    made
+    setup
 }
 
 /// A statement that reads or writes rows of the table.
-fn statement(dice: &mut Dice, table: &str) -> String {
+fn statement(rng: &mut Rng, table: &str) -> String {
     let mut conditions: Vec<&str> = Vec::new();
-    for _ in 0..[0, 1, 1, 1, 2, 2, 3][dice.roll(7)] {
-        let condition = dice.pick(&CONDITIONS);
+    for _ in 0..[0, 1, 1, 1, 2, 2, 3][rng.below(7)] {
+        let condition = rng.pick(&CONDITIONS);
         // Two of one column may contradict each other, which the server sees before it plans.
         let column = |c: &str| {
             c.trim_start_matches("NOT ")
@@ -135,15 +135,15 @@ fn statement(dice: &mut Dice, table: &str) -> String {
         true => String::new(),
         false => format!(" WHERE {}", conditions.join(" AND ")),
     };
-    match dice.roll(10) {
+    match rng.below(10) {
         0 => format!("UPDATE {table} SET attempts = attempts + 1{filter}"),
         1 => format!("DELETE FROM {table}{filter}"),
         _ => {
-            let order = match dice.chance(80) {
-                true => format!(" ORDER BY {}", dice.pick(&ORDERS)),
+            let order = match rng.chance(80) {
+                true => format!(" ORDER BY {}", rng.pick(&ORDERS)),
                 false => String::new(),
             };
-            let limit = dice.pick(&[
+            let limit = rng.pick(&[
                 "",
                 " LIMIT 1",
                 " LIMIT 1",
@@ -151,11 +151,11 @@ fn statement(dice: &mut Dice, table: &str) -> String {
                 " LIMIT 10",
                 " LIMIT 100",
             ]);
-            let offset = match !limit.is_empty() && dice.chance(10) {
+            let offset = match !limit.is_empty() && rng.chance(10) {
                 true => " OFFSET 2",
                 false => "",
             };
-            let lock = dice.pick(&["", " FOR UPDATE SKIP LOCKED", " FOR UPDATE"]);
+            let lock = rng.pick(&["", " FOR UPDATE SKIP LOCKED", " FOR UPDATE"]);
             format!("SELECT * FROM {table}{filter}{order}{limit}{offset}{lock}")
         }
     }
@@ -177,9 +177,9 @@ fn nodes(lines: &[String]) -> Vec<String> {
     nodes
 }
 
-async fn explain(session: &mut RealSession, sql: &str) -> Result<Vec<String>, Failed> {
+async fn explain(session: &mut LiveSession, sql: &str) -> Result<Vec<String>, Failed> {
     let reply = session
-        .exec(&format!("EXPLAIN (COSTS OFF) {sql}"), &[])
+        .execute(&format!("EXPLAIN (COSTS OFF) {sql}"), &[])
         .await?;
     let lines = reply.rows.iter().filter_map(|row| match &row[0] {
         Value::Text(line) => Some(line.to_string()),
@@ -191,31 +191,31 @@ async fn explain(session: &mut RealSession, sql: &str) -> Result<Vec<String>, Fa
 /// Compares so many tables with so many statements each.
 pub(crate) fn compare(tables: usize, statements: usize, seed: u64) -> Result<(), Failed> {
     let server = PostgresServer::start()?;
-    let host = RealHost::new("plans", server.target("postgres"));
+    let host = LiveHost::new("plans", server.target("postgres"));
     let runtime = tokio::runtime::Runtime::new()?;
     let mut live = runtime.block_on(host.connect())?;
     // Nobody counts rows while plans are compared.
     let quiet = "ALTER SYSTEM SET autovacuum = off";
-    runtime.block_on(live.exec(quiet, &[]))?;
-    runtime.block_on(live.exec("SELECT pg_reload_conf()", &[]))?;
-    let mut dice = Dice(seed | 1);
+    runtime.block_on(live.execute(quiet, &[]))?;
+    runtime.block_on(live.execute("SELECT pg_reload_conf()", &[]))?;
+    let mut rng = Rng(seed | 1);
     let (mut compared, mut several) = (0, 0);
     let mut wrong = Vec::new();
     for number in 0..tables {
         let name = format!("job{number}");
         let mut simulated = Postgres::default();
         let session = simulated.connect(None);
-        let made = table(&mut dice, &name);
-        for sql in &made {
-            runtime.block_on(live.exec(sql, &[]))?;
+        let setup = table(&mut rng, &name);
+        for sql in &setup {
+            runtime.block_on(live.execute(sql, &[]))?;
             let id = simulated.prepare(sql);
             match simulated.submit(session, &Request::Exec(id, [].into())) {
-                Progress::Done(Answer::Exec(Ok(_))) => {}
+                Progress::Done(Response::Exec(Ok(_))) => {}
                 other => return Err(format!("{sql}: {other:?}").into()),
             }
         }
         for _ in 0..statements {
-            let sql = statement(&mut dice, &name);
+            let sql = statement(&mut rng, &name);
             let theirs = runtime.block_on(explain(&mut live, &sql))?;
             if theirs
                 .iter()
@@ -229,7 +229,7 @@ pub(crate) fn compare(tables: usize, statements: usize, seed: u64) -> Result<(),
             if ours != theirs {
                 wrong.push(format!(
                     "{}\n{sql}\nserver    {theirs:?}\nsimulator {ours:?}\n",
-                    made.join("\n")
+                    setup.join("\n")
                 ));
             }
         }

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use rowlock_model::{
-    Batch, Column, DbError, Dialect, Elapsed, Host, Reply, Row, Session, Task, Value,
+    BatchResult, Column, DbError, Dialect, Elapsed, Host, QueryResult, Row, Session, Task, Value,
 };
 
 /// A statement that was sent.
@@ -22,21 +22,21 @@ pub(crate) struct Call {
 }
 
 /// The answer to a call, and after how long it comes.
-pub(crate) struct Answer {
-    pub(crate) result: Result<Reply, DbError>,
-    pub(crate) after: Duration,
+pub(crate) struct FakeResponse {
+    pub(crate) result: Result<QueryResult, DbError>,
+    pub(crate) delay: Duration,
 }
 
-impl From<Result<Reply, DbError>> for Answer {
-    fn from(result: Result<Reply, DbError>) -> Answer {
-        Answer {
+impl From<Result<QueryResult, DbError>> for FakeResponse {
+    fn from(result: Result<QueryResult, DbError>) -> FakeResponse {
+        FakeResponse {
             result,
-            after: Duration::ZERO,
+            delay: Duration::ZERO,
         }
     }
 }
 
-type Answers = Box<dyn FnMut(&Call) -> Answer + Send>;
+type Responder = Box<dyn FnMut(&Call) -> FakeResponse + Send>;
 
 type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -61,7 +61,7 @@ struct State {
 #[derive(Clone)]
 pub(crate) struct FakeHost {
     state: Arc<Mutex<State>>,
-    answers: Arc<Mutex<Answers>>,
+    responder: Arc<Mutex<Responder>>,
 }
 
 fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -73,9 +73,9 @@ fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl FakeHost {
     /// A host whose clock starts at `now_micros`. Connects are calls with the text `connect`,
     /// and closing a session is one with the text `close`.
-    pub(crate) fn new<A: Into<Answer>>(
+    pub(crate) fn new<A: Into<FakeResponse>>(
         now_micros: i64,
-        mut answers: impl FnMut(&Call) -> A + Send + 'static,
+        mut responder: impl FnMut(&Call) -> A + Send + 'static,
     ) -> FakeHost {
         let state = State {
             now_micros,
@@ -83,7 +83,7 @@ impl FakeHost {
         };
         FakeHost {
             state: Arc::new(Mutex::new(state)),
-            answers: Arc::new(Mutex::new(Box::new(move |call| answers(call).into()))),
+            responder: Arc::new(Mutex::new(Box::new(move |call| responder(call).into()))),
         }
     }
 
@@ -105,7 +105,7 @@ impl FakeHost {
         lock(&self.state).dialect = Some(dialect);
     }
 
-    fn call(&self, session: usize, sql: &str, args: &[Value]) -> (Answer, i64) {
+    fn call(&self, session: usize, sql: &str, args: &[Value]) -> (FakeResponse, i64) {
         let call = {
             let mut state = lock(&self.state);
             state.calls += 1;
@@ -121,10 +121,10 @@ impl FakeHost {
             number: call,
             sql: sql.to_owned(),
         };
-        let answer = (lock(&self.answers))(&call);
-        let after = i64::try_from(answer.after.as_micros()).unwrap();
+        let response = (lock(&self.responder))(&call);
+        let after = i64::try_from(response.delay.as_micros()).unwrap();
         let until = lock(&self.state).now_micros + after;
-        (answer, until)
+        (response, until)
     }
 
     /// Waits until the clock says `until`; one poll at least.
@@ -158,7 +158,7 @@ impl FakeHost {
                     return output;
                 }
             }
-            self.adopt(&mut tasks);
+            self.update_tasks(&mut tasks);
             let ready: Vec<usize> = tasks
                 .iter()
                 .filter(|(_, (_, flag))| flag.take())
@@ -177,16 +177,16 @@ impl FakeHost {
                     tasks.remove(id);
                 }
             }
-            self.adopt(&mut tasks);
-            let rests = !main_flag.is_raised() && tasks.values().all(|(_, f)| !f.is_raised());
-            if rests {
+            self.update_tasks(&mut tasks);
+            let idle = !main_flag.is_raised() && tasks.values().all(|(_, f)| !f.is_raised());
+            if idle {
                 self.advance();
             }
         }
     }
 
     /// Takes over what was spawned and drops what was aborted.
-    fn adopt(&self, tasks: &mut BTreeMap<usize, (BoxedTask, Arc<Flag>)>) {
+    fn update_tasks(&self, tasks: &mut BTreeMap<usize, (BoxedTask, Arc<Flag>)>) {
         let (spawned, aborted) = {
             let mut state = lock(&self.state);
             (
@@ -260,25 +260,25 @@ impl Session for FakeSession {
         dialect.unwrap_or(Dialect::Postgres)
     }
 
-    async fn exec(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
-        let (answer, until) = self.host.call(self.number, sql, args);
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        let (response, until) = self.host.call(self.number, sql, args);
         self.host.wait(until).await;
-        answer.result
+        response.result
     }
 
     /// Answered like one statement.
-    async fn batch(&mut self, sql: &str) -> Result<Batch, DbError> {
-        let reply = self.exec(sql, &[]).await?;
-        Ok(Batch {
+    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
+        let reply = self.execute(sql, &[]).await?;
+        Ok(BatchResult {
             replies: vec![reply],
-            ..Batch::default()
+            ..BatchResult::default()
         })
     }
 
     async fn close(self) -> Result<(), DbError> {
-        let (answer, until) = self.host.call(self.number, "close", &[]);
+        let (response, until) = self.host.call(self.number, "close", &[]);
         self.host.wait(until).await;
-        answer.result.map(drop)
+        response.result.map(drop)
     }
 }
 
@@ -315,9 +315,9 @@ impl Host for FakeHost {
             state.sessions += 1;
             state.sessions
         };
-        let (answer, until) = self.call(number, "connect", &[]);
+        let (response, until) = self.call(number, "connect", &[]);
         self.wait(until).await;
-        answer.result?;
+        response.result?;
         lock(&self.state).open += 1;
         Ok(FakeSession {
             host: self.clone(),
@@ -380,23 +380,23 @@ impl Host for FakeHost {
 }
 
 /// A reply with a tag and a count.
-pub(crate) fn affected(tag: &str, affected: u64) -> Reply {
-    Reply {
+pub(crate) fn affected(tag: &str, affected: u64) -> QueryResult {
+    QueryResult {
         affected,
-        ..Reply::tag(tag)
+        ..QueryResult::tag(tag)
     }
 }
 
 /// A reply with rows.
-pub(crate) fn rows(columns: &[&str], rows: &[&[Value]]) -> Reply {
+pub(crate) fn rows(columns: &[&str], rows: &[&[Value]]) -> QueryResult {
     let column = |name: &&str| Column {
         name: (*name).into(),
         type_name: "int8".into(),
     };
-    Reply {
+    QueryResult {
         columns: columns.iter().map(column).collect(),
         rows: rows.iter().map(|row| Row::from(row.to_vec())).collect(),
         affected: rows.len() as u64,
-        ..Reply::tag("SELECT")
+        ..QueryResult::tag("SELECT")
     }
 }

@@ -149,7 +149,7 @@ struct SemaphoreState {
 
 impl SemaphoreState {
     /// Gives one permit to the first in the queue, or keeps it; returns whom to wake.
-    fn give_back(&mut self) -> Option<Waker> {
+    fn release(&mut self) -> Option<Waker> {
         match self.queue.pop_front() {
             Some((ticket, waker)) => {
                 self.granted.push(ticket);
@@ -195,8 +195,8 @@ impl Semaphore {
         taken.then_some(Permit(self))
     }
 
-    fn give_back(&self) {
-        let woken = self.state.with(SemaphoreState::give_back);
+    fn release(&self) {
+        let woken = self.state.with(SemaphoreState::release);
         if let Some(waker) = woken {
             waker.wake();
         }
@@ -216,14 +216,14 @@ impl Permit<'_> {
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        self.0.give_back();
+        self.0.release();
     }
 }
 
 impl Semaphore {
     /// Gives back a permit that was kept with [`Permit::keep`].
     pub fn restore(&self) {
-        self.give_back();
+        self.release();
     }
 }
 
@@ -242,14 +242,14 @@ impl<'a> Future for Acquire<'a> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Permit<'a>> {
         let mut ticket = self.ticket;
         let ready = self.semaphore.state.with(|state| match ticket {
-            Some(mine) if state.granted.contains(&mine) => {
-                state.granted.retain(|t| *t != mine);
+            Some(own_ticket) if state.granted.contains(&own_ticket) => {
+                state.granted.retain(|t| *t != own_ticket);
                 ticket = None;
                 true
             }
-            Some(mine) => {
-                if let Some(place) = state.queue.iter_mut().find(|(t, _)| *t == mine) {
-                    place.1 = context.waker().clone();
+            Some(own_ticket) => {
+                if let Some(entry) = state.queue.iter_mut().find(|(t, _)| *t == own_ticket) {
+                    entry.1 = context.waker().clone();
                 }
                 false
             }
@@ -278,13 +278,18 @@ impl<'a> Future for Acquire<'a> {
 
 impl Drop for Acquire<'_> {
     fn drop(&mut self) {
-        let Some(mine) = self.ticket else { return };
+        let Some(own_ticket) = self.ticket else {
+            return;
+        };
         let woken = self.semaphore.state.with(|state| {
-            state.queue.retain(|(ticket, _)| *ticket != mine);
-            let given = state.granted.iter().position(|ticket| *ticket == mine);
+            state.queue.retain(|(ticket, _)| *ticket != own_ticket);
+            let given = state
+                .granted
+                .iter()
+                .position(|ticket| *ticket == own_ticket);
             given.and_then(|index| {
                 state.granted.remove(index);
-                state.give_back()
+                state.release()
             })
         });
         if let Some(waker) = woken {
@@ -310,9 +315,9 @@ impl<T> Mutex<T> {
     }
 
     /// Waits for the mutex.
-    pub async fn lock(&self) -> Guard<'_, T> {
+    pub async fn lock(&self) -> MutexGuard<'_, T> {
         let permit = self.permit.acquire().await;
-        Guard {
+        MutexGuard {
             value: self.value.with(Option::take),
             mutex: self,
             _permit: permit,
@@ -327,14 +332,14 @@ impl<T> fmt::Debug for Mutex<T> {
 }
 
 /// The value of a [`Mutex`], while it is held.
-pub struct Guard<'a, T> {
+pub struct MutexGuard<'a, T> {
     value: Option<T>,
     mutex: &'a Mutex<T>,
     /// Dropped after the value was put back: fields drop after `Drop::drop`.
     _permit: Permit<'a>,
 }
 
-impl<T> Deref for Guard<'_, T> {
+impl<T> Deref for MutexGuard<'_, T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -344,7 +349,7 @@ impl<T> Deref for Guard<'_, T> {
     }
 }
 
-impl<T> DerefMut for Guard<'_, T> {
+impl<T> DerefMut for MutexGuard<'_, T> {
     fn deref_mut(&mut self) -> &mut T {
         self.value
             .as_mut()
@@ -352,14 +357,14 @@ impl<T> DerefMut for Guard<'_, T> {
     }
 }
 
-impl<T> Drop for Guard<'_, T> {
+impl<T> Drop for MutexGuard<'_, T> {
     fn drop(&mut self) {
         let value = self.value.take();
         self.mutex.value.with(|slot| *slot = value);
     }
 }
 
-impl<T> fmt::Debug for Guard<'_, T> {
+impl<T> fmt::Debug for MutexGuard<'_, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Guard")
     }

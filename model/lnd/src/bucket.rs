@@ -14,15 +14,15 @@
 
 use std::sync::Arc;
 
-use crate::{Inside, ask};
-use rowlock_claims::retry::{Stop, Work};
+use crate::{TxSession, query};
+use rowlock_claims::retry::{BodyError, TransactionBody};
 use rowlock_model::{Session, Value};
 
 /// How a bucket is made that was not found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Creation {
+pub enum InsertMode {
     /// `INSERT`.
-    Bare,
+    Plain,
     /// `INSERT .. ON CONFLICT .. DO UPDATE` on the very index that may fire, with its predicate.
     #[default]
     Upsert,
@@ -38,7 +38,7 @@ pub struct CreateBucket {
     /// One that is there already will do.
     pub if_not_exists: bool,
     /// How it is made.
-    pub creation: Creation,
+    pub creation: InsertMode,
 }
 
 /// A bucket.
@@ -64,15 +64,18 @@ pub enum BucketError {
     IncompatibleValue,
 }
 
-impl<S: Session> Work<S> for CreateBucket {
+impl<S: Session> TransactionBody<S> for CreateBucket {
     type Output = Bucket;
-    type Refusal = BucketError;
+    type Error = BucketError;
 
     fn reset(&mut self) {}
 
-    async fn run(&mut self, session: &mut Inside<'_, S>) -> Result<Bucket, Stop<BucketError>> {
+    async fn run(
+        &mut self,
+        session: &mut TxSession<'_, S>,
+    ) -> Result<Bucket, BodyError<BucketError>> {
         if self.key.is_empty() {
-            return Err(Stop::Refused(BucketError::NameRequired));
+            return Err(BodyError::Application(BucketError::NameRequired));
         }
         let key = Value::Text(Arc::clone(&self.key));
         let args: Vec<Value> = self
@@ -85,31 +88,31 @@ impl<S: Session> Work<S> for CreateBucket {
             None => "SELECT id, value FROM kv WHERE parent_id IS NULL AND key = $1",
             Some(_) => "SELECT id, value FROM kv WHERE parent_id = $1 AND key = $2",
         };
-        let found = ask(session, found, &args).await?;
+        let found = query(session, found, &args).await?;
         if found.rows.is_empty() {
-            let made = ask(session, self.insert(), &args).await?;
-            return bucket(&made, true);
+            let made = query(session, self.insert_sql(), &args).await?;
+            return bucket_from_result(&made, true);
         }
-        let bucket = bucket(&found, false)?;
+        let bucket = bucket_from_result(&found, false)?;
         match self.if_not_exists {
             true => Ok(bucket),
-            false => Err(Stop::Refused(BucketError::Exists)),
+            false => Err(BodyError::Application(BucketError::Exists)),
         }
     }
 }
 
 impl CreateBucket {
-    fn insert(&self) -> &'static str {
+    fn insert_sql(&self) -> &'static str {
         match (self.creation, self.parent) {
-            (Creation::Bare, None) => "INSERT INTO kv (key) VALUES ($1) RETURNING id, value",
-            (Creation::Bare, Some(_)) => {
+            (InsertMode::Plain, None) => "INSERT INTO kv (key) VALUES ($1) RETURNING id, value",
+            (InsertMode::Plain, Some(_)) => {
                 "INSERT INTO kv (parent_id, key) VALUES ($1, $2) RETURNING id, value"
             }
-            (Creation::Upsert, None) => {
+            (InsertMode::Upsert, None) => {
                 "INSERT INTO kv (key) VALUES ($1) ON CONFLICT (key) WHERE parent_id IS NULL \
                  DO UPDATE SET key = excluded.key RETURNING id, value"
             }
-            (Creation::Upsert, Some(_)) => {
+            (InsertMode::Upsert, Some(_)) => {
                 "INSERT INTO kv (parent_id, key) VALUES ($1, $2) \
                  ON CONFLICT (parent_id, key) WHERE parent_id IS NOT NULL \
                  DO UPDATE SET key = excluded.key RETURNING id, value"
@@ -119,12 +122,15 @@ impl CreateBucket {
 }
 
 /// The bucket in a reply; a row with a value is none.
-fn bucket(reply: &rowlock_model::Reply, is_new: bool) -> Result<Bucket, Stop<BucketError>> {
+fn bucket_from_result(
+    reply: &rowlock_model::QueryResult,
+    is_new: bool,
+) -> Result<Bucket, BodyError<BucketError>> {
     match reply.first("value") {
         Some(Value::Null) | None => Ok(Bucket {
-            id: crate::number(reply),
+            id: crate::scalar_int(reply),
             is_new,
         }),
-        Some(_) => Err(Stop::Refused(BucketError::IncompatibleValue)),
+        Some(_) => Err(BodyError::Application(BucketError::IncompatibleValue)),
     }
 }

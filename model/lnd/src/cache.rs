@@ -36,7 +36,7 @@ struct State {
 
 /// A reading of an entry that has begun; see [`RangeCache::loaded`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Loading(u64);
+pub struct LoadToken(u64);
 
 impl RangeCache {
     /// An empty cache.
@@ -50,15 +50,15 @@ impl RangeCache {
     }
 
     /// To be called before an entry is read from the database.
-    pub fn load(&self) -> Loading {
-        self.state.with(|state| Loading(state.generation))
+    pub fn begin_load(&self) -> LoadToken {
+        self.state.with(|state| LoadToken(state.generation))
     }
 
     /// The entry as it was read. It is kept unless something was published or evicted since: then what
     /// was read may be older than that.
-    pub fn loaded(&self, loading: Loading, key: Key, heights: BTreeSet<i64>) {
+    pub fn finish_load(&self, token: LoadToken, key: Key, heights: BTreeSet<i64>) {
         self.state.with(|state| {
-            if state.generation == loading.0 {
+            if state.generation == token.0 {
                 state.entries.insert(key, heights);
             }
         });

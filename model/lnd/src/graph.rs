@@ -12,8 +12,8 @@
 
 use std::convert::Infallible;
 
-use crate::{Inside, Store, ask};
-use rowlock_claims::retry::{Stop, TransactionError, Work};
+use crate::{Store, TxSession, query};
+use rowlock_claims::retry::{BodyError, TransactionBody, TransactionError};
 use rowlock_claims::sync::Mutex;
 use rowlock_model::{Host, Session, Value};
 
@@ -90,27 +90,27 @@ impl Graph {
 
 struct AddEdge(Edge);
 
-impl<S: Session> Work<S> for AddEdge {
+impl<S: Session> TransactionBody<S> for AddEdge {
     type Output = ();
-    type Refusal = EdgeExists;
+    type Error = EdgeExists;
 
     fn reset(&mut self) {}
 
-    async fn run(&mut self, session: &mut Inside<'_, S>) -> Result<(), Stop<EdgeExists>> {
+    async fn run(&mut self, session: &mut TxSession<'_, S>) -> Result<(), BodyError<EdgeExists>> {
         let Edge { id, a, b } = self.0;
         let sql = "SELECT id FROM graph_edge WHERE id = $1";
-        if !ask(session, sql, &[id.into()]).await?.rows.is_empty() {
-            return Err(Stop::Refused(EdgeExists(id)));
+        if !query(session, sql, &[id.into()]).await?.rows.is_empty() {
+            return Err(BodyError::Application(EdgeExists(id)));
         }
         for node in [a, b] {
             let sql = "SELECT id FROM graph_node WHERE id = $1";
-            if ask(session, sql, &[node.into()]).await?.rows.is_empty() {
+            if query(session, sql, &[node.into()]).await?.rows.is_empty() {
                 let sql = "INSERT INTO graph_node (id) VALUES ($1)";
-                ask(session, sql, &[node.into()]).await?;
+                query(session, sql, &[node.into()]).await?;
             }
         }
         let sql = "INSERT INTO graph_edge (id, a, b) VALUES ($1, $2, $3)";
-        ask(session, sql, &[id.into(), a.into(), b.into()]).await?;
+        query(session, sql, &[id.into(), a.into(), b.into()]).await?;
         Ok(())
     }
 }
@@ -119,15 +119,18 @@ struct Prune {
     source: i64,
 }
 
-impl<S: Session> Work<S> for Prune {
+impl<S: Session> TransactionBody<S> for Prune {
     type Output = usize;
-    type Refusal = Infallible;
+    type Error = Infallible;
 
     fn reset(&mut self) {}
 
-    async fn run(&mut self, session: &mut Inside<'_, S>) -> Result<usize, Stop<Infallible>> {
-        let nodes = ask(session, "SELECT id FROM graph_node ORDER BY id", &[]).await?;
-        let edges = ask(session, "SELECT a, b FROM graph_edge ORDER BY id", &[]).await?;
+    async fn run(
+        &mut self,
+        session: &mut TxSession<'_, S>,
+    ) -> Result<usize, BodyError<Infallible>> {
+        let nodes = query(session, "SELECT id FROM graph_node ORDER BY id", &[]).await?;
+        let edges = query(session, "SELECT a, b FROM graph_edge ORDER BY id", &[]).await?;
         let is_used = |node: &Value| edges.rows.iter().any(|row| row.contains(node));
         let mut pruned = 0;
         for row in nodes.rows.iter() {
@@ -136,7 +139,7 @@ impl<S: Session> Work<S> for Prune {
                 continue;
             }
             let sql = "DELETE FROM graph_node WHERE id = $1";
-            ask(session, sql, std::slice::from_ref(node)).await?;
+            query(session, sql, std::slice::from_ref(node)).await?;
             pruned += 1;
         }
         Ok(pruned)

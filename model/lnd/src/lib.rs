@@ -16,8 +16,10 @@ pub mod link_node;
 pub mod tower;
 
 use rowlock_claims::claim::Pool;
-use rowlock_claims::retry::{RetryPolicy, TransactionError, Watched, Work, transaction};
-use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, Reply, Session, Value};
+use rowlock_claims::retry::{
+    RetryPolicy, TrackedSession, TransactionBody, TransactionError, transaction,
+};
+use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value};
 
 /// What a transaction does to a row that others read, so that they meet it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -37,7 +39,7 @@ pub enum Touch {
 }
 
 /// A row that is touched: its table, its key, a column to write back, and one that counts.
-struct Touched<'a> {
+struct TouchTarget<'a> {
     table: &'a str,
     key: (&'a str, Value),
     bytes: &'a str,
@@ -46,8 +48,8 @@ struct Touched<'a> {
 
 impl Touch {
     /// Touches a row, if there is one.
-    async fn row<S: Session>(self, session: &mut S, row: Touched<'_>) -> Result<(), DbError> {
-        let Touched {
+    async fn apply<S: Session>(self, session: &mut S, row: TouchTarget<'_>) -> Result<(), DbError> {
+        let TouchTarget {
             table,
             bytes,
             count,
@@ -62,25 +64,29 @@ impl Touch {
             Touch::SameBytes => format!("UPDATE {table} SET {bytes} = {bytes} WHERE {key} = $1"),
             Touch::Count => format!("UPDATE {table} SET {count} = {count} + 1 WHERE {key} = $1"),
         };
-        ask(session, &sql, &[value]).await.map(|_| ())
+        query(session, &sql, &[value]).await.map(|_| ())
     }
 }
 
 /// Sends a statement that is written with the placeholders of PostgreSQL, each of them once and in
 /// order.
-async fn ask<S: Session>(session: &mut S, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
+async fn query<S: Session>(
+    session: &mut S,
+    sql: &str,
+    args: &[Value],
+) -> Result<QueryResult, DbError> {
     if session.dialect() == Dialect::Postgres {
-        return session.exec(sql, args).await;
+        return session.execute(sql, args).await;
     }
     let mut text = sql.to_owned();
     for number in 1..=args.len() {
         text = text.replacen(&format!("${number}"), "?", 1);
     }
-    session.exec(&text, args).await
+    session.execute(&text, args).await
 }
 
 /// The first value of a reply as a number; 0 if there is none.
-fn number(reply: &Reply) -> i64 {
+fn scalar_int(reply: &QueryResult) -> i64 {
     reply.scalar().and_then(Value::as_int).unwrap_or(0)
 }
 
@@ -121,10 +127,10 @@ impl<H: Host> Store<H> {
     ///
     /// # Errors
     /// See [`TransactionError`]; [`TransactionError::Database`] also if there is no connection.
-    pub async fn run<W: Work<H::Session>>(
+    pub async fn run<W: TransactionBody<H::Session>>(
         &self,
         work: &mut W,
-    ) -> Result<W::Output, TransactionError<W::Refusal>> {
+    ) -> Result<W::Output, TransactionError<W::Error>> {
         let session = self.pool.acquire().await;
         let mut session = session.map_err(TransactionError::Database)?;
         let (host, policy) = (self.pool.host().clone(), self.policy);
@@ -142,7 +148,7 @@ impl<H: Host> Store<H> {
 }
 
 /// A session inside of a transaction, as works get it.
-type Inside<'a, S> = Watched<'a, S>;
+type TxSession<'a, S> = TrackedSession<'a, S>;
 
 #[cfg(all(test, loom))]
 mod loom_tests;

@@ -13,8 +13,8 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use crate::{Inside, Touch, Touched, ask};
-use rowlock_claims::retry::{Stop, Work};
+use crate::{Touch, TouchTarget, TxSession, query};
+use rowlock_claims::retry::{BodyError, TransactionBody};
 use rowlock_model::{Session, Value};
 
 /// Adds a channel, and the link node of its peer if there is none.
@@ -28,30 +28,30 @@ pub struct OpenChannel {
     pub touch: Touch,
 }
 
-impl<S: Session> Work<S> for OpenChannel {
+impl<S: Session> TransactionBody<S> for OpenChannel {
     type Output = ();
-    type Refusal = Infallible;
+    type Error = Infallible;
 
     fn reset(&mut self) {}
 
-    async fn run(&mut self, session: &mut Inside<'_, S>) -> Result<(), Stop<Infallible>> {
+    async fn run(&mut self, session: &mut TxSession<'_, S>) -> Result<(), BodyError<Infallible>> {
         let peer = Value::Text(Arc::clone(&self.peer));
         let sql = "SELECT body FROM link_node WHERE peer = $1";
-        let found = ask(session, sql, std::slice::from_ref(&peer)).await?;
+        let found = query(session, sql, std::slice::from_ref(&peer)).await?;
         if found.rows.is_empty() {
             let sql = "INSERT INTO link_node (peer, body, writes) VALUES ($1, 'new', 0)";
-            ask(session, sql, std::slice::from_ref(&peer)).await?;
+            query(session, sql, std::slice::from_ref(&peer)).await?;
         } else {
-            let node = Touched {
+            let node = TouchTarget {
                 table: "link_node",
                 key: ("peer", peer.clone()),
                 bytes: "body",
                 count: "writes",
             };
-            self.touch.row(session, node).await?;
+            self.touch.apply(session, node).await?;
         }
         let sql = "INSERT INTO channel (id, peer) VALUES ($1, $2)";
-        ask(session, sql, &[self.channel.into(), peer]).await?;
+        query(session, sql, &[self.channel.into(), peer]).await?;
         Ok(())
     }
 }
@@ -65,19 +65,19 @@ pub struct CloseChannel {
     pub peer: Arc<str>,
 }
 
-impl<S: Session> Work<S> for CloseChannel {
+impl<S: Session> TransactionBody<S> for CloseChannel {
     type Output = ();
-    type Refusal = Infallible;
+    type Error = Infallible;
 
     fn reset(&mut self) {}
 
-    async fn run(&mut self, session: &mut Inside<'_, S>) -> Result<(), Stop<Infallible>> {
+    async fn run(&mut self, session: &mut TxSession<'_, S>) -> Result<(), BodyError<Infallible>> {
         let peer = [Value::Text(Arc::clone(&self.peer))];
         let sql = "DELETE FROM channel WHERE id = $1";
-        ask(session, sql, &[self.channel.into()]).await?;
-        let open = ask(session, "SELECT id FROM channel WHERE peer = $1", &peer).await?;
+        query(session, sql, &[self.channel.into()]).await?;
+        let open = query(session, "SELECT id FROM channel WHERE peer = $1", &peer).await?;
         if open.rows.is_empty() {
-            ask(session, "DELETE FROM link_node WHERE peer = $1", &peer).await?;
+            query(session, "DELETE FROM link_node WHERE peer = $1", &peer).await?;
         }
         Ok(())
     }

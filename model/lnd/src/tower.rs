@@ -25,9 +25,9 @@
 use std::collections::BTreeSet;
 
 use crate::cache::{CacheRule, Key, RangeCache};
-use crate::{Inside, Store, Touch, Touched, ask, number};
-use rowlock_claims::retry::{Stop, TransactionError, Work};
-use rowlock_claims::sync::{Guard, Mutex};
+use crate::{Store, Touch, TouchTarget, TxSession, query, scalar_int};
+use rowlock_claims::retry::{BodyError, TransactionBody, TransactionError};
+use rowlock_claims::sync::{Mutex, MutexGuard};
 use rowlock_model::{DbError, Host, Session, Value};
 
 /// When the mutex of the index is taken.
@@ -45,7 +45,7 @@ pub enum MutexOrder {
 
 /// How the client works.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct TowerRules {
+pub struct TowerOptions {
     /// Rows that two transactions must meet on.
     pub touch: Touch,
     /// When others see what was acknowledged.
@@ -57,7 +57,7 @@ pub struct TowerRules {
 /// The client, as one process shares it among its tasks.
 #[derive(Debug, Default)]
 pub struct Tower {
-    rules: TowerRules,
+    options: TowerOptions,
     cache: RangeCache,
     mutex: Option<Mutex<()>>,
 }
@@ -102,17 +102,17 @@ pub struct Ack {
 
 impl Tower {
     /// A client.
-    pub fn new(rules: TowerRules) -> Tower {
+    pub fn new(options: TowerOptions) -> Tower {
         Tower {
-            rules,
+            options,
             cache: RangeCache::new(),
-            mutex: (rules.mutex != MutexOrder::Never).then(|| Mutex::new(())),
+            mutex: (options.mutex != MutexOrder::Never).then(|| Mutex::new(())),
         }
     }
 
-    async fn lock(&self, order: MutexOrder) -> Option<Guard<'_, ()>> {
+    async fn lock(&self, order: MutexOrder) -> Option<MutexGuard<'_, ()>> {
         match &self.mutex {
-            Some(mutex) if self.rules.mutex == order => Some(mutex.lock().await),
+            Some(mutex) if self.options.mutex == order => Some(mutex.lock().await),
             _ => None,
         }
     }
@@ -143,7 +143,7 @@ impl Tower {
         let key = (ack.channel, ack.session);
         let mut work = AckUpdate { tower: self, ack };
         let result = store.run(&mut work).await;
-        match (&result, self.rules.cache) {
+        match (&result, self.options.cache) {
             (Ok(()), CacheRule::PublishAfterCommit) => self.cache.publish(key, ack.height),
             // It may have been stored: whoever asks next reads it.
             (Err(_), CacheRule::EvictEachAttempt | CacheRule::PublishAfterCommit) => {
@@ -164,17 +164,17 @@ impl Tower {
         key: Key,
         height: i64,
     ) -> Result<bool, TransactionError<TowerError>> {
-        let _held = match self.rules.mutex {
+        let _held = match self.options.mutex {
             MutexOrder::Never => None,
             order => self.lock(order).await,
         };
         if let Some(heights) = self.cache.get(key) {
             return Ok(heights.contains(&height));
         }
-        let loading = self.cache.load();
-        let heights = store.run(&mut Load(key)).await?;
+        let token = self.cache.begin_load();
+        let heights = store.run(&mut LoadHeights(key)).await?;
         let is_acked = heights.contains(&height);
-        self.cache.loaded(loading, key, heights);
+        self.cache.finish_load(token, key, heights);
         Ok(is_acked)
     }
 
@@ -189,7 +189,7 @@ impl Tower {
         height: i64,
     ) -> Result<Vec<i64>, TransactionError<TowerError>> {
         let mut work = CloseChannel {
-            touch: self.rules.touch,
+            touch: self.options.touch,
             channel,
             height,
             closable: Vec::new(),
@@ -198,8 +198,8 @@ impl Tower {
     }
 }
 
-fn channel_row(id: i64) -> Touched<'static> {
-    Touched {
+fn channel_row(id: i64) -> TouchTarget<'static> {
+    TouchTarget {
         table: "tower_channel",
         key: ("id", id.into()),
         bytes: "db_id",
@@ -207,8 +207,8 @@ fn channel_row(id: i64) -> Touched<'static> {
     }
 }
 
-fn session_row(id: i64) -> Touched<'static> {
-    Touched {
+fn session_row(id: i64) -> TouchTarget<'static> {
+    TouchTarget {
         table: "tower_session",
         key: ("id", id.into()),
         bytes: "seq_num",
@@ -217,26 +217,26 @@ fn session_row(id: i64) -> Touched<'static> {
 }
 
 /// Reads the index of a key.
-struct Load(Key);
+struct LoadHeights(Key);
 
-async fn read<S: Session>(session: &mut S, key: Key) -> Result<BTreeSet<i64>, DbError> {
+async fn read_heights<S: Session>(session: &mut S, key: Key) -> Result<BTreeSet<i64>, DbError> {
     let sql = "SELECT height FROM tower_acked WHERE channel = $1 AND session = $2";
-    let reply = ask(session, sql, &[key.0.into(), key.1.into()]).await?;
+    let reply = query(session, sql, &[key.0.into(), key.1.into()]).await?;
     let heights = reply.rows.iter().filter_map(|row| row.first()?.as_int());
     Ok(heights.collect())
 }
 
-impl<S: Session> Work<S> for Load {
+impl<S: Session> TransactionBody<S> for LoadHeights {
     type Output = BTreeSet<i64>;
-    type Refusal = TowerError;
+    type Error = TowerError;
 
     fn reset(&mut self) {}
 
     async fn run(
         &mut self,
-        session: &mut Inside<'_, S>,
-    ) -> Result<BTreeSet<i64>, Stop<TowerError>> {
-        Ok(read(session, self.0).await?)
+        session: &mut TxSession<'_, S>,
+    ) -> Result<BTreeSet<i64>, BodyError<TowerError>> {
+        Ok(read_heights(session, self.0).await?)
     }
 }
 
@@ -245,38 +245,41 @@ struct CommitUpdate {
     seq: i64,
 }
 
-impl<S: Session> Work<S> for CommitUpdate {
+impl<S: Session> TransactionBody<S> for CommitUpdate {
     type Output = i64;
-    type Refusal = TowerError;
+    type Error = TowerError;
 
     fn reset(&mut self) {}
 
-    async fn run(&mut self, session: &mut Inside<'_, S>) -> Result<i64, Stop<TowerError>> {
-        let (seq_num, last_applied) = body(session, self.session).await?;
+    async fn run(&mut self, session: &mut TxSession<'_, S>) -> Result<i64, BodyError<TowerError>> {
+        let (seq_num, last_applied) = read_session(session, self.session).await?;
         if self.seq != seq_num + 1 {
-            return Err(Stop::Refused(TowerError::UnorderedUpdate));
+            return Err(BodyError::Application(TowerError::UnorderedUpdate));
         }
         let sql = "SELECT count(*) FROM tower_closable WHERE session = $1";
-        if number(&ask(session, sql, &[self.session.into()]).await?) > 0 {
-            return Err(Stop::Refused(TowerError::SessionClosable));
+        if scalar_int(&query(session, sql, &[self.session.into()]).await?) > 0 {
+            return Err(BodyError::Application(TowerError::SessionClosable));
         }
         let id = Value::Int(self.session);
         let sql = "UPDATE tower_session SET seq_num = $1 WHERE id = $2";
-        ask(session, sql, &[self.seq.into(), id.clone()]).await?;
+        query(session, sql, &[self.seq.into(), id.clone()]).await?;
         let sql = "INSERT INTO tower_committed (session, seq) VALUES ($1, $2)";
-        ask(session, sql, &[id, self.seq.into()]).await?;
+        query(session, sql, &[id, self.seq.into()]).await?;
         Ok(last_applied)
     }
 }
 
 /// The body of a session: its last number, and what the tower has applied.
-async fn body<S: Session>(session: &mut S, id: i64) -> Result<(i64, i64), Stop<TowerError>> {
+async fn read_session<S: Session>(
+    session: &mut S,
+    id: i64,
+) -> Result<(i64, i64), BodyError<TowerError>> {
     let sql = "SELECT seq_num, last_applied FROM tower_session WHERE id = $1";
-    let found = ask(session, sql, &[id.into()]).await?;
+    let found = query(session, sql, &[id.into()]).await?;
     let value = |name| found.first(name).and_then(Value::as_int);
     match (value("seq_num"), value("last_applied")) {
         (Some(seq_num), Some(last_applied)) => Ok((seq_num, last_applied)),
-        _ => Err(Stop::Refused(TowerError::NoSession)),
+        _ => Err(BodyError::Application(TowerError::NoSession)),
     }
 }
 
@@ -285,40 +288,40 @@ struct AckUpdate<'a> {
     ack: Ack,
 }
 
-impl<S: Session> Work<S> for AckUpdate<'_> {
+impl<S: Session> TransactionBody<S> for AckUpdate<'_> {
     type Output = ();
-    type Refusal = TowerError;
+    type Error = TowerError;
 
     fn reset(&mut self) {
-        if self.tower.rules.cache == CacheRule::EvictEachAttempt {
+        if self.tower.options.cache == CacheRule::EvictEachAttempt {
             self.tower.cache.evict((self.ack.channel, self.ack.session));
         }
     }
 
-    async fn run(&mut self, session: &mut Inside<'_, S>) -> Result<(), Stop<TowerError>> {
+    async fn run(&mut self, session: &mut TxSession<'_, S>) -> Result<(), BodyError<TowerError>> {
         let ack = self.ack;
-        let (seq_num, last_applied) = body(session, ack.session).await?;
+        let (seq_num, last_applied) = read_session(session, ack.session).await?;
         if ack.last_applied > seq_num {
-            return Err(Stop::Refused(TowerError::UnallocatedLastApplied));
+            return Err(BodyError::Application(TowerError::UnallocatedLastApplied));
         }
         if ack.last_applied < last_applied {
-            return Err(Stop::Refused(TowerError::LastAppliedReversion));
+            return Err(BodyError::Application(TowerError::LastAppliedReversion));
         }
         let id = Value::Int(ack.session);
         let sql = "DELETE FROM tower_committed WHERE session = $1 AND seq = $2";
-        if ask(session, sql, &[id.clone(), ack.seq.into()])
+        if query(session, sql, &[id.clone(), ack.seq.into()])
             .await?
             .affected
             == 0
         {
-            return Err(Stop::Refused(TowerError::NoCommittedUpdate));
+            return Err(BodyError::Application(TowerError::NoCommittedUpdate));
         }
         let sql = "SELECT closed_height FROM tower_channel WHERE id = $1";
-        let channel = ask(session, sql, &[ack.channel.into()]).await?;
+        let channel = query(session, sql, &[ack.channel.into()]).await?;
         let closed = channel.first("closed_height").and_then(Value::as_int);
-        self.index(session).await?;
+        self.add_to_index(session).await?;
         let sql = "UPDATE tower_session SET last_applied = $1 WHERE id = $2";
-        ask(session, sql, &[ack.last_applied.into(), id]).await?;
+        query(session, sql, &[ack.last_applied.into(), id]).await?;
         if let Some(height) = closed {
             evaluate(session, ack.session, ack.channel, height).await?;
         }
@@ -328,19 +331,19 @@ impl<S: Session> Work<S> for AckUpdate<'_> {
 
 impl AckUpdate<'_> {
     /// Adds the height to the index: stored if the index, as this process has it, says that it is new.
-    async fn index<S: Session>(&self, session: &mut S) -> Result<(), DbError> {
+    async fn add_to_index<S: Session>(&self, session: &mut S) -> Result<(), DbError> {
         let (tower, ack) = (self.tower, self.ack);
         let _held = tower.lock(MutexOrder::InsideTransaction).await;
         let key = (ack.channel, ack.session);
-        let publishes = tower.rules.cache == CacheRule::PublishAfterCommit;
+        let publishes = tower.options.cache == CacheRule::PublishAfterCommit;
         let known = match tower.cache.get(key) {
             // What others published may be newer than this transaction's snapshot, never older.
             Some(known) => known,
             None => {
-                let loading = tower.cache.load();
-                let read = read(session, key).await?;
+                let token = tower.cache.begin_load();
+                let read = read_heights(session, key).await?;
                 if !publishes {
-                    tower.cache.loaded(loading, key, read.clone());
+                    tower.cache.finish_load(token, key, read.clone());
                 }
                 read
             }
@@ -350,14 +353,14 @@ impl AckUpdate<'_> {
         }
         if known.is_empty() {
             tower
-                .rules
+                .options
                 .touch
-                .row(session, channel_row(ack.channel))
+                .apply(session, channel_row(ack.channel))
                 .await?;
         }
         let sql = "INSERT INTO tower_acked (channel, session, height) VALUES ($1, $2, $3)";
         let row = [ack.channel.into(), ack.session.into(), ack.height.into()];
-        ask(session, sql, &row).await?;
+        query(session, sql, &row).await?;
         if !publishes {
             tower.cache.add(key, ack.height);
         }
@@ -374,20 +377,20 @@ async fn evaluate<S: Session>(
 ) -> Result<bool, DbError> {
     let sql = "SELECT count(*) FROM tower_evaluated WHERE session = $1 AND channel = $2";
     let pair = [Value::Int(id), Value::Int(channel)];
-    if number(&ask(session, sql, &pair).await?) == 0 {
+    if scalar_int(&query(session, sql, &pair).await?) == 0 {
         let sql = "INSERT INTO tower_evaluated (session, channel) VALUES ($1, $2)";
-        ask(session, sql, &pair).await?;
+        query(session, sql, &pair).await?;
     }
     let sql = "SELECT (SELECT count(*) FROM tower_committed WHERE session = $1) \
                + (SELECT count(*) FROM tower_acked a, tower_channel c \
                WHERE a.session = $2 AND c.id = a.channel AND c.closed_height IS NULL)";
-    if number(&ask(session, sql, &[id.into(), id.into()]).await?) > 0 {
+    if scalar_int(&query(session, sql, &[id.into(), id.into()]).await?) > 0 {
         return Ok(false);
     }
     let sql = "SELECT count(*) FROM tower_closable WHERE session = $1";
-    if number(&ask(session, sql, &[id.into()]).await?) == 0 {
+    if scalar_int(&query(session, sql, &[id.into()]).await?) == 0 {
         let sql = "INSERT INTO tower_closable (session, height) VALUES ($1, $2)";
-        ask(session, sql, &[id.into(), height.into()]).await?;
+        query(session, sql, &[id.into(), height.into()]).await?;
     }
     Ok(true)
 }
@@ -400,26 +403,29 @@ struct CloseChannel {
     closable: Vec<i64>,
 }
 
-impl<S: Session> Work<S> for CloseChannel {
+impl<S: Session> TransactionBody<S> for CloseChannel {
     type Output = Vec<i64>;
-    type Refusal = TowerError;
+    type Error = TowerError;
 
     fn reset(&mut self) {
         self.closable.clear();
     }
 
-    async fn run(&mut self, session: &mut Inside<'_, S>) -> Result<Vec<i64>, Stop<TowerError>> {
+    async fn run(
+        &mut self,
+        session: &mut TxSession<'_, S>,
+    ) -> Result<Vec<i64>, BodyError<TowerError>> {
         let channel = Value::Int(self.channel);
         let sql = "SELECT DISTINCT session FROM tower_acked WHERE channel = $1 ORDER BY session";
-        let sessions = ask(session, sql, std::slice::from_ref(&channel)).await?;
-        self.touch.row(session, channel_row(self.channel)).await?;
+        let sessions = query(session, sql, std::slice::from_ref(&channel)).await?;
+        self.touch.apply(session, channel_row(self.channel)).await?;
         // Written as a new row would be: unless it is touched, an acknowledgement that read the
         // channel as open meets nobody.
         let sql = "UPDATE tower_channel SET closed_height = $1 WHERE id = $2";
-        ask(session, sql, &[self.height.into(), channel]).await?;
+        query(session, sql, &[self.height.into(), channel]).await?;
         let ids = sessions.rows.iter().filter_map(|row| row.first()?.as_int());
         for id in ids {
-            self.touch.row(session, session_row(id)).await?;
+            self.touch.apply(session, session_row(id)).await?;
             if evaluate(session, id, self.channel, self.height).await? {
                 self.closable.push(id);
             }

@@ -11,12 +11,12 @@ pub const ONE_CREATOR: &str = "one creator";
 pub const ACKNOWLEDGED_IS_STORED: &str = "acknowledged is stored";
 
 /// Nobody is told of what is not committed.
-pub const TOLD_IS_STORED: &str = "told is stored";
+pub const REPORTED_IS_STORED: &str = "told is stored";
 
 /// All of them.
 pub const ALL: [&str; 4] = [
     A_LOST_RACE_IS_INVISIBLE,
     ONE_CREATOR,
     ACKNOWLEDGED_IS_STORED,
-    TOLD_IS_STORED,
+    REPORTED_IS_STORED,
 ];

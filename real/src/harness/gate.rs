@@ -15,11 +15,11 @@ use std::fmt::Write as _;
 
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{Session, Value};
-use rowlock_scenarios::harness::{PausePlan, Paused, StageError};
+use rowlock_scenarios::harness::{HarnessError, PausePlan, Paused};
 
-use super::{failed, failure};
-use crate::postgres::{PostgresLink, PostgresTarget};
-use crate::session::{Link, RealSession};
+use super::{harness_error, with_context};
+use crate::postgres::{PostgresConn, PostgresTarget};
+use crate::session::{DriverConnection, LiveSession};
 
 /// The first half of the advisory key of a gate; the second is twice the number of the session, plus
 /// one for every other row.
@@ -28,10 +28,10 @@ const GATE: i64 = 1_380_000_000;
 /// the number of the session, plus that of the table. The second half is the row's place.
 const MARK: i64 = 1_380_010_000;
 /// Tables that can be gated.
-const MOST_TABLES: usize = 64;
+const MAX_TABLES: usize = 64;
 
 /// Nodes of a plan that take all their rows before they give the first.
-const COLLECTORS: [&str; 9] = [
+const MATERIALIZING_NODES: [&str; 9] = [
     "Sort",
     "Incremental Sort",
     "Hash",
@@ -47,7 +47,7 @@ const COLLECTORS: [&str; 9] = [
 #[derive(Debug)]
 pub(super) struct Gates {
     plan: PausePlan,
-    keeper: PostgresLink,
+    keeper: PostgresConn,
     /// How many rows each session has been let through by its present statement.
     passes: Vec<u32>,
 }
@@ -57,18 +57,18 @@ impl Gates {
     pub(super) async fn install(
         target: &PostgresTarget,
         plan: &PausePlan,
-    ) -> Result<Gates, StageError> {
+    ) -> Result<Gates, HarnessError> {
         let mut keeper = target
             .with_application_name("rowlock keeper")
             .connect()
             .await
-            .map_err(failed("the gate keeper cannot connect"))?;
-        if plan.tables.len() > MOST_TABLES {
-            return Err(failure("too many tables for gates"));
+            .map_err(with_context("the gate keeper cannot connect"))?;
+        if plan.tables.len() > MAX_TABLES {
+            return Err(harness_error("too many tables for gates"));
         }
         let mut script = format!("CREATE SCHEMA rowlock_gated;\n{}", gate_function());
         for (number, table) in plan.tables.iter().enumerate() {
-            let (columns, key) = shape(&mut keeper, table).await?;
+            let (columns, key) = columns_and_key(&mut keeper, table).await?;
             let name = quoted(table);
             let _ = write!(
                 script,
@@ -77,11 +77,11 @@ impl Gates {
                  WHERE rowlock_gated.gate({number}, gated.ctid, gated.xmax, ({key})::text);\n"
             );
         }
-        let batch = keeper.batch(&script).await;
+        let batch = keeper.batch_execute(&script).await;
         match batch.map(|batch| batch.error) {
             Ok(None) => {}
             Ok(Some(error)) | Err(error) => {
-                return Err(failed("no gates can be put before the tables")(error));
+                return Err(with_context("no gates can be put before the tables")(error));
             }
         }
         let mut gates = Gates {
@@ -96,38 +96,44 @@ impl Gates {
     }
 
     /// What a session of the run needs; run on it after it connects.
-    pub(super) async fn admit(
+    pub(super) async fn configure_session(
         &mut self,
         id: SessionId,
-        session: &mut RealSession,
-    ) -> Result<(), StageError> {
+        session: &mut LiveSession,
+    ) -> Result<(), HarnessError> {
         let number = usize::from(id.0);
         let sql = format!(
             "SET search_path = public, rowlock_gated; SET rowlock.gate = '{number}'; \
              SET rowlock.passed = 'off'"
         );
-        let batch = session.batch(&sql).await;
+        let batch = session.batch_execute(&sql).await;
         match batch.map(|batch| batch.error) {
             Ok(None) => {}
             Ok(Some(error)) | Err(error) => {
-                return Err(failed("a session cannot be told of the gates")(error));
+                return Err(with_context("a session cannot be told of the gates")(error));
             }
         }
         if self.passes.len() <= number {
             self.passes.resize(number + 1, 0);
         }
         for odd in 0..2 {
-            self.keep(number, odd, "pg_advisory_lock").await?;
+            self.call_lock_function(number, odd, "pg_advisory_lock")
+                .await?;
         }
         Ok(())
     }
 
-    async fn keep(&mut self, number: usize, odd: u32, what: &str) -> Result<(), StageError> {
-        let sql = format!("SELECT {what}({GATE}, {})", number as u32 * 2 + odd);
+    async fn call_lock_function(
+        &mut self,
+        number: usize,
+        odd: u32,
+        function: &str,
+    ) -> Result<(), HarnessError> {
+        let sql = format!("SELECT {function}({GATE}, {})", number as u32 * 2 + odd);
         self.keeper
-            .exec(&sql, &[])
+            .execute(&sql, &[])
             .await
-            .map_err(failed("the gate keeper is lost"))?;
+            .map_err(with_context("the gate keeper is lost"))?;
         Ok(())
     }
 
@@ -136,7 +142,7 @@ impl Gates {
     pub(super) async fn prepare(
         &mut self,
         id: SessionId,
-        session: &mut RealSession,
+        session: &mut LiveSession,
         statement: &Statement,
     ) {
         let planned = self.plan.statements.iter();
@@ -158,27 +164,29 @@ impl Gates {
         };
         self.passes[usize::from(id.0)] = 0;
         // In a failed transaction it is refused, as the statement will be.
-        let _ = session.batch(&sql).await;
+        let _ = session.batch_execute(&sql).await;
     }
 
     /// Lets a session pass its gate, once.
-    pub(super) async fn pass(&mut self, id: SessionId) -> Result<(), StageError> {
+    pub(super) async fn pass(&mut self, id: SessionId) -> Result<(), HarnessError> {
         let number = usize::from(id.0);
         let odd = self.passes[number] % 2;
         self.passes[number] += 1;
         // It takes the lock and gives it back at once; then the gate is closed behind it.
-        self.keep(number, odd, "pg_advisory_unlock").await?;
-        self.keep(number, odd, "pg_advisory_lock").await
+        self.call_lock_function(number, odd, "pg_advisory_unlock")
+            .await?;
+        self.call_lock_function(number, odd, "pg_advisory_lock")
+            .await
     }
 
     /// Refuses a statement whose rows are collected before they are locked.
-    async fn check_plan(&mut self, sql: &str) -> Result<(), StageError> {
+    async fn check_plan(&mut self, sql: &str) -> Result<(), HarnessError> {
         if sql.contains("$1") {
             // Its plan depends on arguments; the run will show.
             return Ok(());
         }
         let explain = format!("EXPLAIN (COSTS OFF) {sql}");
-        let Ok(reply) = self.keeper.exec(&explain, &[]).await else {
+        let Ok(reply) = self.keeper.execute(&explain, &[]).await else {
             // It cannot be planned now, perhaps for want of a setting of its session.
             return Ok(());
         };
@@ -187,9 +195,9 @@ impl Gates {
             .iter()
             .filter_map(|row| row[0].as_str())
             .collect();
-        match collector(&lines) {
+        match find_materializing_node(&lines) {
             None => Ok(()),
-            Some(node) => Err(failure(format!(
+            Some(node) => Err(harness_error(format!(
                 "this cannot be replayed between row locks: the server's plan for `{sql}` collects \
                  the rows ({node}) before it locks them, so nothing can stop it in between"
             ))),
@@ -199,7 +207,7 @@ impl Gates {
 
 /// The node that collects rows between a gate and the node that locks them, in a plan as EXPLAIN
 /// prints it.
-fn collector<'a>(lines: &[&'a str]) -> Option<&'a str> {
+fn find_materializing_node<'a>(lines: &[&'a str]) -> Option<&'a str> {
     // The nodes above the present line: how far each is indented, and its name.
     let mut above: Vec<(usize, &str)> = Vec::new();
     for line in lines {
@@ -207,10 +215,10 @@ fn collector<'a>(lines: &[&'a str]) -> Option<&'a str> {
         let text = line.trim_start();
         let is_detail = text.contains("Filter:") && text.contains("gate(");
         if is_detail {
-            let stops = above.iter().rposition(|(_, node)| locks(node))?;
+            let stops = above.iter().rposition(|(_, node)| is_locking_node(node))?;
             let found = above[stops..].iter().find(|(_, node)| {
                 let name = node.split(" on ").next().unwrap_or(node).trim();
-                COLLECTORS.contains(&name)
+                MATERIALIZING_NODES.contains(&name)
             });
             if let Some((_, node)) = found {
                 return Some(node);
@@ -226,14 +234,17 @@ fn collector<'a>(lines: &[&'a str]) -> Option<&'a str> {
     None
 }
 
-fn locks(node: &str) -> bool {
+fn is_locking_node(node: &str) -> bool {
     ["LockRows", "Update", "Delete"]
         .iter()
         .any(|name| node.starts_with(name))
 }
 
 /// The columns of a table, and its key, as lists for SQL.
-async fn shape(keeper: &mut PostgresLink, table: &str) -> Result<(String, String), StageError> {
+async fn columns_and_key(
+    keeper: &mut PostgresConn,
+    table: &str,
+) -> Result<(String, String), HarnessError> {
     let sql = "SELECT string_agg('gated.' || quote_ident(a.attname), ', ' ORDER BY a.attnum), \
                (SELECT string_agg('gated.' || quote_ident(k.attname), ', ' ORDER BY k.attnum) \
                 FROM pg_index i JOIN pg_attribute k ON k.attrelid = i.indrelid \
@@ -242,17 +253,17 @@ async fn shape(keeper: &mut PostgresLink, table: &str) -> Result<(String, String
                WHERE c.relnamespace = 'public'::regnamespace AND c.relkind = 'r' AND c.relname = $1 \
                AND a.attnum > 0 AND NOT a.attisdropped GROUP BY c.oid";
     let reply = keeper
-        .exec(sql, &[Value::text(table)])
+        .execute(sql, &[Value::text(table)])
         .await
-        .map_err(failed("a table cannot be looked up"))?;
+        .map_err(with_context("a table cannot be looked up"))?;
     let Some(row) = reply.rows.first() else {
-        return Err(failure(format!(
+        return Err(harness_error(format!(
             "this cannot be replayed between row locks: there is no plain table `{table}`"
         )));
     };
     match (row[0].as_str(), row[1].as_str()) {
         (Some(columns), Some(key)) => Ok((columns.to_owned(), format!("ROW({key})"))),
-        _ => Err(failure(format!(
+        _ => Err(harness_error(format!(
             "this cannot be replayed between row locks: table `{table}` has no primary key by which \
              its rows could be told apart"
         ))),
@@ -283,10 +294,10 @@ BEGIN
     odd := (length(passed) - length(replace(passed, '|', ''))) / 2 % 2;
     PERFORM set_config('rowlock.passed', passed || mark, false);
     at := (spot[0]::int << 16) | spot[1]::int;
-    PERFORM pg_advisory_lock({MARK} + me * {MOST_TABLES} + tab, at);
+    PERFORM pg_advisory_lock({MARK} + me * {MAX_TABLES} + tab, at);
     PERFORM pg_advisory_lock({GATE}, me * 2 + odd);
     PERFORM pg_advisory_unlock({GATE}, me * 2 + odd);
-    PERFORM pg_advisory_unlock({MARK} + me * {MOST_TABLES} + tab, at);
+    PERFORM pg_advisory_unlock({MARK} + me * {MAX_TABLES} + tab, at);
     RETURN true;
 END
 $gate$;
@@ -295,13 +306,13 @@ $gate$;
 }
 
 /// A query for the sessions that stand at their gates: process, number of the table, place.
-pub(super) fn standing() -> String {
+pub(super) fn paused_sessions_query() -> String {
     format!(
-        "SELECT g.pid, (m.classid::bigint - {MARK}) % {MOST_TABLES}, \
+        "SELECT g.pid, (m.classid::bigint - {MARK}) % {MAX_TABLES}, \
          m.objid::bigint >> 16, m.objid::bigint & 65535 \
          FROM pg_locks g JOIN pg_locks m ON m.pid = g.pid AND m.granted \
          AND m.locktype = 'advisory' AND m.objsubid = 2 AND m.classid::bigint >= {MARK} \
-         AND m.classid::bigint < {MARK} + 256 * {MOST_TABLES} \
+         AND m.classid::bigint < {MARK} + 256 * {MAX_TABLES} \
          WHERE NOT g.granted AND g.locktype = 'advisory' AND g.objsubid = 2 \
          AND g.classid::bigint = {GATE} \
          AND g.database = (SELECT oid FROM pg_database WHERE datname = current_database()) ORDER BY 1"
@@ -309,7 +320,11 @@ pub(super) fn standing() -> String {
 }
 
 /// A row of [`standing`] as where a session pauses.
-pub(super) fn paused(row: &[Value], all: &[(SessionId, i64)], gates: &Gates) -> Option<Paused> {
+pub(super) fn parse_paused(
+    row: &[Value],
+    all: &[(SessionId, i64)],
+    gates: &Gates,
+) -> Option<Paused> {
     let pid = row[0].as_int()?;
     let (session, _) = all.iter().find(|(_, p)| *p == pid)?;
     let table = gates
@@ -331,7 +346,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sort_between_scan_and_lock_collects_the_rows() {
+    fn sort_between_scan_and_lock_materializes_rows() {
         let plan = [
             "LockRows",
             "  ->  Sort",
@@ -339,11 +354,11 @@ mod tests {
             "        ->  Seq Scan on account gated",
             "              Filter: rowlock_gated.gate(0, ctid, xmax, (ROW(id))::text)",
         ];
-        assert_eq!(collector(&plan), Some("Sort"));
+        assert_eq!(find_materializing_node(&plan), Some("Sort"));
     }
 
     #[test]
-    fn a_nested_loop_does_not() {
+    fn nested_loop_does_not_materialize_rows() {
         let plan = [
             "Update on account gated",
             "  ->  Nested Loop",
@@ -352,6 +367,6 @@ mod tests {
             "              Index Cond: (id = \"*VALUES*\".column1)",
             "              Filter: rowlock_gated.gate(0, ctid, xmax, (ROW(id))::text)",
         ];
-        assert_eq!(collector(&plan), None);
+        assert_eq!(find_materializing_node(&plan), None);
     }
 }

@@ -16,18 +16,20 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::select_all;
 use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::{Batch, DbError, Dialect, ErrorClass, Isolation, Reply, Session, Value};
+use rowlock_model::{
+    BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value,
+};
 use rowlock_scenarios::harness::{
-    Answer, Blocked, Completion, PausePlan, Paused, Stage, StageError,
+    Blocked, Completion, Harness, HarnessError, PausePlan, Paused, StatementResult,
 };
 use tokio::runtime::Runtime;
 
 use crate::server::{MySqlServer, PostgresServer};
-use crate::session::{Link, Pending, RealSession, task_gone};
+use crate::session::{DriverConnection, LiveSession, Pending, session_closed_error};
 use crate::target::Target;
-use mysql::MySqlStage;
-use postgres::PostgresStage;
-use sqlite::SqliteStage;
+use mysql::MySqlHarness;
+use postgres::PostgresHarness;
+use sqlite::SqliteHarness;
 
 /// How long a session may run without answering and without being blocked.
 const RUN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -62,22 +64,22 @@ impl Default for DeadlockTimeouts {
 
 /// A live server on which schedules are run. Everything that it started is gone when dropped.
 #[derive(Debug)]
-pub struct RealStage {
+pub struct LiveHarness {
     // Before the runtime: sessions and servers go first.
-    sessions: Vec<Slot>,
+    sessions: Vec<SessionSlot>,
     /// A statement is under way that may end other sessions.
-    terminates: bool,
+    may_terminate: bool,
     /// Backends that are known to have ended.
-    ended: Vec<i64>,
+    exited_backends: Vec<i64>,
     server: Server,
     runtime: Runtime,
 }
 
 #[derive(Debug)]
 enum Server {
-    Postgres(Box<PostgresStage>),
-    MySql(Box<MySqlStage>),
-    Sqlite(SqliteStage),
+    Postgres(Box<PostgresHarness>),
+    MySql(Box<MySqlHarness>),
+    Sqlite(SqliteHarness),
 }
 
 /// The same on whichever server it is.
@@ -93,87 +95,100 @@ macro_rules! on {
 
 /// A session of the stage.
 #[derive(Debug)]
-struct Slot {
-    session: RealSession,
+struct SessionSlot {
+    session: LiveSession,
     label: String,
-    busy: Option<Request>,
+    busy: Option<InFlightRequest>,
     /// The client is gone: nobody hears the answers.
-    unheard: bool,
+    disconnected: bool,
 }
 
 /// A request on its way.
 #[derive(Debug)]
-enum Request {
-    Exec(Pending<Reply>),
-    Batch(Pending<Batch>),
+enum InFlightRequest {
+    Exec(Pending<QueryResult>),
+    Batch(Pending<BatchResult>),
 }
 
-impl Request {
-    async fn answer(&mut self) -> Answer {
+impl InFlightRequest {
+    async fn response(&mut self) -> StatementResult {
         match self {
-            Request::Exec(pending) => {
-                Answer::Exec(pending.await.unwrap_or_else(|_| Err(task_gone())))
-            }
-            Request::Batch(pending) => {
-                Answer::Batch(pending.await.unwrap_or_else(|_| Err(task_gone())))
-            }
+            InFlightRequest::Exec(pending) => StatementResult::Exec(
+                pending
+                    .await
+                    .unwrap_or_else(|_| Err(session_closed_error())),
+            ),
+            InFlightRequest::Batch(pending) => StatementResult::Batch(
+                pending
+                    .await
+                    .unwrap_or_else(|_| Err(session_closed_error())),
+            ),
         }
     }
 }
 
 /// A failure of the stage, in words.
-pub(crate) fn failure(message: impl Into<String>) -> StageError {
-    StageError {
+pub(crate) fn harness_error(message: impl Into<String>) -> HarnessError {
+    HarnessError {
         message: message.into(),
     }
 }
 
 /// A failure of the stage's own statements.
-pub(crate) fn failed(what: &str) -> impl Fn(DbError) -> StageError {
-    let what = what.to_owned();
-    move |error| failure(format!("{what}: {error}"))
+pub(crate) fn with_context(context: &str) -> impl Fn(DbError) -> HarnessError {
+    let context = context.to_owned();
+    move |error| harness_error(format!("{context}: {error}"))
 }
 
-impl RealStage {
+impl LiveHarness {
     /// A stage on `target`: starts a throwaway server, or checks that the database which a URL
     /// names may be used up.
     ///
     /// # Errors
     /// The server is not installed, does not start or cannot be reached, or the database is not
     /// marked as disposable.
-    pub fn open(target: &Target) -> Result<RealStage, StageError> {
-        RealStage::open_with(target, DeadlockTimeouts::default())
+    pub fn open(target: &Target) -> Result<LiveHarness, HarnessError> {
+        LiveHarness::open_with(target, DeadlockTimeouts::default())
     }
 
     /// As [`open`](Self::open), with other deadlock timeouts.
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub fn open_with(target: &Target, timeouts: DeadlockTimeouts) -> Result<RealStage, StageError> {
+    pub fn open_with(
+        target: &Target,
+        timeouts: DeadlockTimeouts,
+    ) -> Result<LiveHarness, HarnessError> {
         match target {
             Target::Postgres => {
-                let server = PostgresServer::start().map_err(|e| failure(e.to_string()))?;
-                RealStage::on_server(Arc::new(server), timeouts)
+                let server = PostgresServer::start().map_err(|e| harness_error(e.to_string()))?;
+                LiveHarness::on_server(Arc::new(server), timeouts)
             }
             Target::PostgresUrl(target) => {
                 let runtime = runtime()?;
-                let server = runtime.block_on(PostgresStage::on_url(target, timeouts))?;
-                Ok(RealStage::with(Server::Postgres(Box::new(server)), runtime))
+                let server = runtime.block_on(PostgresHarness::on_url(target, timeouts))?;
+                Ok(LiveHarness::from_parts(
+                    Server::Postgres(Box::new(server)),
+                    runtime,
+                ))
             }
             Target::MySql(flavour, version) => {
                 let server = MySqlServer::start_version(*flavour, version.as_deref())
-                    .map_err(|e| failure(e.to_string()))?;
-                RealStage::on_mysql_server(Arc::new(server))
+                    .map_err(|e| harness_error(e.to_string()))?;
+                LiveHarness::on_mysql_server(Arc::new(server))
             }
             Target::MySqlUrl(target, dialect) => {
                 let runtime = runtime()?;
-                let server = runtime.block_on(MySqlStage::on_url(target, *dialect))?;
-                Ok(RealStage::with(Server::MySql(Box::new(server)), runtime))
+                let server = runtime.block_on(MySqlHarness::on_url(target, *dialect))?;
+                Ok(LiveHarness::from_parts(
+                    Server::MySql(Box::new(server)),
+                    runtime,
+                ))
             }
             Target::Sqlite(journal) => {
                 let runtime = runtime()?;
-                let server = runtime.block_on(SqliteStage::open(*journal))?;
-                Ok(RealStage::with(Server::Sqlite(server), runtime))
+                let server = runtime.block_on(SqliteHarness::open(*journal))?;
+                Ok(LiveHarness::from_parts(Server::Sqlite(server), runtime))
             }
         }
     }
@@ -186,10 +201,13 @@ impl RealStage {
     pub fn on_server(
         server: Arc<PostgresServer>,
         timeouts: DeadlockTimeouts,
-    ) -> Result<RealStage, StageError> {
+    ) -> Result<LiveHarness, HarnessError> {
         let runtime = runtime()?;
-        let server = runtime.block_on(PostgresStage::on_server(server, timeouts))?;
-        Ok(RealStage::with(Server::Postgres(Box::new(server)), runtime))
+        let server = runtime.block_on(PostgresHarness::on_server(server, timeouts))?;
+        Ok(LiveHarness::from_parts(
+            Server::Postgres(Box::new(server)),
+            runtime,
+        ))
     }
 
     /// A stage on a throwaway MySQL or MariaDB that is used by no other stage: user locks are of
@@ -197,26 +215,29 @@ impl RealStage {
     ///
     /// # Errors
     /// The server cannot be reached.
-    pub fn on_mysql_server(server: Arc<MySqlServer>) -> Result<RealStage, StageError> {
+    pub fn on_mysql_server(server: Arc<MySqlServer>) -> Result<LiveHarness, HarnessError> {
         let runtime = runtime()?;
-        let server = runtime.block_on(MySqlStage::on_server(server))?;
-        Ok(RealStage::with(Server::MySql(Box::new(server)), runtime))
+        let server = runtime.block_on(MySqlHarness::on_server(server))?;
+        Ok(LiveHarness::from_parts(
+            Server::MySql(Box::new(server)),
+            runtime,
+        ))
     }
 
-    fn with(server: Server, runtime: Runtime) -> RealStage {
-        RealStage {
+    fn from_parts(server: Server, runtime: Runtime) -> LiveHarness {
+        LiveHarness {
             sessions: Vec::new(),
-            terminates: false,
-            ended: Vec::new(),
+            may_terminate: false,
+            exited_backends: Vec::new(),
             server,
             runtime,
         }
     }
 
-    fn slot(&mut self, session: SessionId) -> Result<&mut Slot, StageError> {
+    fn slot(&mut self, session: SessionId) -> Result<&mut SessionSlot, HarnessError> {
         self.sessions
             .get_mut(usize::from(session.0))
-            .ok_or_else(|| failure(format!("there is no session {}", session.0)))
+            .ok_or_else(|| harness_error(format!("there is no session {}", session.0)))
     }
 
     /// The sessions with a statement on its way, by number and by the server's number.
@@ -231,24 +252,24 @@ impl RealStage {
         if let Some(pooled) = self.pooled() {
             return pooled.users();
         }
-        let backend = |(i, slot): (usize, &Slot)| (session_id(i), slot.session.backend());
+        let backend = |(i, slot): (usize, &SessionSlot)| (session_id(i), slot.session.backend());
         self.sessions.iter().enumerate().map(backend).collect()
     }
 
     /// Ends a session of a pooler, with its server connection if it has one.
-    fn terminate_pooled(&mut self, session: SessionId) -> Result<(), StageError> {
+    fn terminate_pooled(&mut self, session: SessionId) -> Result<(), HarnessError> {
         let Server::Postgres(server) = &mut self.server else {
-            return Err(failure("there is a pooler for PostgreSQL only"));
+            return Err(harness_error("there is a pooler for PostgreSQL only"));
         };
         self.runtime.block_on(server.terminate_pooled(session))?;
-        let closed = RealSession::closed(Dialect::Postgres);
+        let closed = LiveSession::closed(Dialect::Postgres);
         let open = std::mem::replace(&mut self.slot(session)?.session, closed);
         // The pooler may have closed it already.
         let _ = self.runtime.block_on(open.close());
         Ok(())
     }
 
-    fn pooled(&self) -> Option<&pooled::Pooled> {
+    fn pooled(&self) -> Option<&pooled::PoolController> {
         match &self.server {
             Server::Postgres(server) => server.pooled.as_ref(),
             _ => None,
@@ -256,18 +277,18 @@ impl RealStage {
     }
 
     /// Hands over a statement.
-    fn start(&mut self, session: SessionId, statement: &Statement) -> Result<(), StageError> {
+    fn start(&mut self, session: SessionId, statement: &Statement) -> Result<(), HarnessError> {
         let slot = self.slot(session)?;
         slot.busy = Some(if statement.batch {
-            Request::Batch(slot.session.start_batch(&statement.sql))
+            InFlightRequest::Batch(slot.session.start_batch(&statement.sql))
         } else {
-            Request::Exec(slot.session.start_exec(&statement.sql, &statement.args))
+            InFlightRequest::Exec(slot.session.start_exec(&statement.sql, &statement.args))
         });
         Ok(())
     }
 
     /// Behind a pooler: the server connections of transactions that have ended are free again.
-    fn free_connections(&mut self) -> Result<(), StageError> {
+    fn free_connections(&mut self) -> Result<(), HarnessError> {
         let users = self.backends();
         let answered: Vec<(SessionId, i64)> = users
             .into_iter()
@@ -282,14 +303,14 @@ impl RealStage {
     }
 
     /// Waits for the first answer, at most for `time`, and takes all that are there.
-    fn collect(&mut self, time: Duration, out: &mut Vec<Completion>) -> bool {
+    fn collect_responses(&mut self, time: Duration, out: &mut Vec<Completion>) -> bool {
         let before = out.len();
         let mut time = time;
         loop {
             let mut waiting = Vec::new();
             for (i, slot) in self.sessions.iter_mut().enumerate() {
                 if let Some(request) = &mut slot.busy {
-                    waiting.push(Box::pin(async move { (i, request.answer().await) }));
+                    waiting.push(Box::pin(async move { (i, request.response().await) }));
                 }
             }
             if waiting.is_empty() {
@@ -304,10 +325,10 @@ impl RealStage {
             };
             let slot = &mut self.sessions[i];
             slot.busy = None;
-            if !slot.unheard {
+            if !slot.disconnected {
                 out.push(Completion {
                     session: session_id(i),
-                    answer,
+                    result: answer,
                 });
             } else {
                 // Still an event: the session came to rest.
@@ -319,11 +340,11 @@ impl RealStage {
     }
 
     /// Waits until every busy session is blocked or has answered.
-    fn rest(&mut self, out: &mut Vec<Completion>) -> Result<(), StageError> {
+    fn wait_until_quiescent(&mut self, out: &mut Vec<Completion>) -> Result<(), HarnessError> {
         let mut poll = POLL.0;
         let mut deadline = Instant::now() + RUN_TIMEOUT;
         loop {
-            if self.collect(poll, out) {
+            if self.collect_responses(poll, out) {
                 // Somebody came to rest, which may have woken others.
                 poll = POLL.0;
                 deadline = Instant::now() + RUN_TIMEOUT;
@@ -334,12 +355,12 @@ impl RealStage {
             }
             let running = self.running(&busy)?;
             // Who was asked before an answer came may be blocked no longer.
-            if running.is_empty() && !self.collect(Duration::ZERO, out) {
+            if running.is_empty() && !self.collect_responses(Duration::ZERO, out) {
                 return Ok(());
             }
             if let Some(session) = running.first().filter(|_| Instant::now() > deadline) {
                 let label = &self.sessions[usize::from(session.0)].label;
-                return Err(failure(format!(
+                return Err(harness_error(format!(
                     "session `{label}` has run for {} s and is neither done nor blocked",
                     RUN_TIMEOUT.as_secs()
                 )));
@@ -349,30 +370,33 @@ impl RealStage {
     }
 
     /// Those of `busy` that the server does not call blocked, and that are not held back.
-    fn running(&mut self, busy: &[(SessionId, i64)]) -> Result<Vec<SessionId>, StageError> {
+    fn running(&mut self, busy: &[(SessionId, i64)]) -> Result<Vec<SessionId>, HarnessError> {
         let all = self.backends();
         on!(&mut self.server, server => self.runtime.block_on(server.running(busy, &all)))
     }
 
     /// A statement that ends a session answers before that session is gone and its locks are free:
     /// waits until so many sessions have gone as the answers say, for a while at most.
-    fn await_ends(&mut self, completions: &[Completion]) -> Result<(), StageError> {
+    fn await_terminations(&mut self, completions: &[Completion]) -> Result<(), HarnessError> {
         let Server::Postgres(server) = &mut self.server else {
             return Ok(());
         };
-        let told: usize = completions.iter().map(sessions_ended).sum();
+        let reported: usize = completions.iter().map(terminated_session_count).sum();
         let backends: Vec<i64> = self.sessions.iter().map(|s| s.session.backend()).collect();
         let deadline = Instant::now() + END_TIMEOUT;
-        while told > 0 && Instant::now() < deadline {
-            let gone = self.runtime.block_on(server.gone(&backends))?;
+        while reported > 0 && Instant::now() < deadline {
+            let gone = self.runtime.block_on(server.exited_backends(&backends))?;
             // Sessions that had ended before do not come back: count the new ones.
-            let new = gone.iter().filter(|pid| !self.ended.contains(pid)).count();
-            if new >= told {
+            let new = gone
+                .iter()
+                .filter(|pid| !self.exited_backends.contains(pid))
+                .count();
+            if new >= reported {
                 break;
             }
             std::thread::sleep(POLL.0);
         }
-        self.ended = self.runtime.block_on(server.gone(&backends))?;
+        self.exited_backends = self.runtime.block_on(server.exited_backends(&backends))?;
         Ok(())
     }
 
@@ -383,10 +407,10 @@ impl RealStage {
 }
 
 /// How many sessions an answer says to have ended: rows that are true, or a single number.
-fn sessions_ended(completion: &Completion) -> usize {
-    let reply = match &completion.answer {
-        Answer::Exec(Ok(reply)) => Some(reply),
-        Answer::Batch(Ok(batch)) => batch.replies.last(),
+fn terminated_session_count(completion: &Completion) -> usize {
+    let reply = match &completion.result {
+        StatementResult::Exec(Ok(reply)) => Some(reply),
+        StatementResult::Batch(Ok(batch)) => batch.replies.last(),
         _ => None,
     };
     let rows = reply.map_or(&[][..], |reply| &reply.rows[..]);
@@ -401,22 +425,22 @@ fn sessions_ended(completion: &Completion) -> usize {
 
 /// Runs a script of the set-up, as one message.
 pub(crate) async fn run_setup_script(
-    session: &mut impl Link,
+    session: &mut impl DriverConnection,
     script: &str,
-) -> Result<(), StageError> {
-    match session.batch(script).await.map(|batch| batch.error) {
+) -> Result<(), HarnessError> {
+    match session.batch_execute(script).await.map(|batch| batch.error) {
         Ok(None) => Ok(()),
-        Ok(Some(error)) | Err(error) => Err(failure(format!(
+        Ok(Some(error)) | Err(error) => Err(harness_error(format!(
             "set-up failed: error {}: {}{}",
             error.code,
             error.message,
-            place(script, error.position)
+            error_location(script, error.position)
         ))),
     }
 }
 
 /// `, at "..."`: the text where an error points.
-fn place(script: &str, position: Option<usize>) -> String {
+fn error_location(script: &str, position: Option<usize>) -> String {
     let Some(rest) = position.and_then(|p| script.get(p..)) else {
         return String::new();
     };
@@ -425,35 +449,35 @@ fn place(script: &str, position: Option<usize>) -> String {
     format!(", at `{start}`")
 }
 
-pub(crate) fn runtime() -> Result<Runtime, StageError> {
+pub(crate) fn runtime() -> Result<Runtime, HarnessError> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_name("rowlock-live")
         .enable_all()
         .build()
-        .map_err(|cause| failure(format!("cannot start threads: {cause}")))
+        .map_err(|cause| harness_error(format!("cannot start threads: {cause}")))
 }
 
 fn session_id(index: usize) -> SessionId {
     SessionId(u8::try_from(index).expect("connect() refuses more sessions than have numbers"))
 }
 
-impl Stage for RealStage {
+impl Harness for LiveHarness {
     fn dialect(&self) -> Dialect {
         on!(&self.server, server => server.dialect())
     }
 
-    fn version(&mut self) -> Result<String, StageError> {
+    fn version(&mut self) -> Result<String, HarnessError> {
         Ok(on!(&self.server, server => server.version()))
     }
 
-    fn reset(&mut self, setup: &[String]) -> Result<(), StageError> {
+    fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {
         if let Server::Postgres(server) = &mut self.server {
-            server.let_all_go();
+            server.resume_all();
         }
         self.sessions.clear();
-        self.terminates = false;
-        self.ended.clear();
+        self.may_terminate = false;
+        self.exited_backends.clear();
         on!(&mut self.server, server => self.runtime.block_on(server.reset(setup)))
     }
 
@@ -461,39 +485,39 @@ impl Stage for RealStage {
         &mut self,
         label: &str,
         isolation: Option<Isolation>,
-    ) -> Result<SessionId, StageError> {
+    ) -> Result<SessionId, HarnessError> {
         let index = self.sessions.len();
-        let number = u8::try_from(index).map_err(|_| failure("too many sessions"))?;
+        let number = u8::try_from(index).map_err(|_| harness_error("too many sessions"))?;
         let id = SessionId(number);
         let connected = on!(&mut self.server, server => {
             self.runtime.block_on(server.connect(id, label, isolation))
         });
-        self.sessions.push(Slot {
+        self.sessions.push(SessionSlot {
             session: connected?,
             label: label.to_owned(),
             busy: None,
-            unheard: false,
+            disconnected: false,
         });
         Ok(id)
     }
 
-    fn send(&mut self, session: SessionId, statement: &Statement) -> Result<(), StageError> {
+    fn send(&mut self, session: SessionId, statement: &Statement) -> Result<(), HarnessError> {
         let slot = self.slot(session)?;
         if slot.busy.is_some() {
-            return Err(failure(format!("session `{}` is busy", slot.label)));
+            return Err(harness_error(format!("session `{}` is busy", slot.label)));
         }
         if let Server::Postgres(server) = &mut self.server {
             let slot = &mut self.sessions[usize::from(session.0)];
             self.runtime
-                .block_on(server.before(session, &mut slot.session, statement));
+                .block_on(server.before_send(session, &mut slot.session, statement));
         }
-        self.terminates |= statement.sql.contains("pg_terminate_backend");
+        self.may_terminate |= statement.sql.contains("pg_terminate_backend");
         if let Server::Postgres(server) = &mut self.server
             && let Some(pooled) = &mut server.pooled
         {
             if pooled.is_queued(session) {
                 let message = format!("session {} waits for a server connection", session.0);
-                return Err(failure(message));
+                return Err(harness_error(message));
             }
             if !self.runtime.block_on(pooled.admit(session, statement))? {
                 return Ok(());
@@ -502,48 +526,48 @@ impl Stage for RealStage {
         self.start(session, statement)
     }
 
-    fn pool(&mut self, size: u8) -> Result<(), StageError> {
+    fn pool(&mut self, size: u8) -> Result<(), HarnessError> {
         match &mut self.server {
-            Server::Postgres(server) => server.pool(size),
+            Server::Postgres(server) => server.set_pool_size(size),
             _ if size == 0 => Ok(()),
-            _ => Err(failure("there is a pooler for PostgreSQL only")),
+            _ => Err(harness_error("there is a pooler for PostgreSQL only")),
         }
     }
 
     fn count_found_rows(&mut self, found_rows: bool) {
         if let Server::MySql(server) = &mut self.server {
-            server.count_found_rows(found_rows);
+            server.set_found_rows(found_rows);
         }
     }
 
-    fn route(&mut self, session: SessionId, backend: u8) -> Result<(), StageError> {
+    fn route(&mut self, session: SessionId, backend: u8) -> Result<(), HarnessError> {
         let Server::Postgres(server) = &mut self.server else {
-            return Err(failure("there is a pooler for PostgreSQL only"));
+            return Err(harness_error("there is a pooler for PostgreSQL only"));
         };
         let Some(pooled) = &mut server.pooled else {
-            return Err(failure("the sessions go through no pooler"));
+            return Err(harness_error("the sessions go through no pooler"));
         };
         let statement = self.runtime.block_on(pooled.route(session, backend))?;
         self.start(session, &statement)
     }
 
-    fn settle(&mut self, _first: Option<SessionId>) -> Result<Vec<Completion>, StageError> {
+    fn settle(&mut self, _first: Option<SessionId>) -> Result<Vec<Completion>, HarnessError> {
         let mut completions = Vec::new();
-        self.rest(&mut completions)?;
-        if std::mem::take(&mut self.terminates) {
-            self.await_ends(&completions)?;
-            self.rest(&mut completions)?;
+        self.wait_until_quiescent(&mut completions)?;
+        if std::mem::take(&mut self.may_terminate) {
+            self.await_terminations(&completions)?;
+            self.wait_until_quiescent(&mut completions)?;
         }
         if let Server::Postgres(server) = &mut self.server
-            && server.let_others_go()
+            && server.resume_deferred()
         {
-            self.rest(&mut completions)?;
+            self.wait_until_quiescent(&mut completions)?;
         }
         self.free_connections()?;
-        Ok(RealStage::sorted(completions))
+        Ok(LiveHarness::sorted(completions))
     }
 
-    fn blocked(&mut self) -> Result<Vec<Blocked>, StageError> {
+    fn blocked(&mut self) -> Result<Vec<Blocked>, HarnessError> {
         let (busy, all) = (self.busy(), self.backends());
         let labels: Vec<&str> = self.sessions.iter().map(|s| s.label.as_str()).collect();
         on!(&mut self.server, server => {
@@ -551,21 +575,21 @@ impl Stage for RealStage {
         })
     }
 
-    fn deadlock(&mut self, victim: SessionId) -> Result<Vec<Completion>, StageError> {
+    fn deadlock(&mut self, victim: SessionId) -> Result<Vec<Completion>, HarnessError> {
         let label = self.slot(victim)?.label.clone();
         let time = on!(&self.server, server => server.victim_timeout())?;
         let mut completions = Vec::new();
-        if !self.collect(time, &mut completions) {
-            return Err(failure(format!(
+        if !self.collect_responses(time, &mut completions) {
+            return Err(harness_error(format!(
                 "no deadlock was found within {} s that would end the statement of `{label}`",
                 time.as_secs()
             )));
         }
-        self.rest(&mut completions)?;
-        Ok(RealStage::sorted(completions))
+        self.wait_until_quiescent(&mut completions)?;
+        Ok(LiveHarness::sorted(completions))
     }
 
-    fn plan_victims(&mut self, victims: &[SessionId]) -> Result<(), StageError> {
+    fn plan_victims(&mut self, victims: &[SessionId]) -> Result<(), HarnessError> {
         let sessions = self.sessions.iter_mut().enumerate();
         let open = sessions
             .map(|(i, slot)| (session_id(i), &mut slot.session))
@@ -575,7 +599,7 @@ impl Stage for RealStage {
         })
     }
 
-    fn pause_at(&mut self, plan: &PausePlan) -> Result<(), StageError> {
+    fn pause_at(&mut self, plan: &PausePlan) -> Result<(), HarnessError> {
         let sessions = self.sessions.iter_mut().enumerate();
         let open = sessions
             .map(|(i, slot)| (session_id(i), &mut slot.session))
@@ -592,14 +616,14 @@ impl Stage for RealStage {
                          before a record lock"
                     }
                 };
-                Err(failure(format!(
+                Err(harness_error(format!(
                     "this cannot be replayed between row locks on a live {dialect}: {reason}"
                 )))
             }
         }
     }
 
-    fn paused(&mut self) -> Result<Vec<Paused>, StageError> {
+    fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
         let all = self.backends();
         match &mut self.server {
             Server::Postgres(server) => self.runtime.block_on(server.paused(&all)),
@@ -607,11 +631,11 @@ impl Stage for RealStage {
         }
     }
 
-    fn proceed(&mut self, session: SessionId) -> Result<(), StageError> {
+    fn proceed(&mut self, session: SessionId) -> Result<(), HarnessError> {
         let paused = self.paused()?;
         if !paused.iter().any(|paused| paused.session == session) {
             let label = &self.slot(session)?.label;
-            return Err(failure(format!("session `{label}` does not pause")));
+            return Err(harness_error(format!("session `{label}` does not pause")));
         }
         match &mut self.server {
             Server::Postgres(server) => self.runtime.block_on(server.proceed(session)),
@@ -619,7 +643,7 @@ impl Stage for RealStage {
         }
     }
 
-    fn hold(&mut self, sessions: &[SessionId]) -> Result<(), StageError> {
+    fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
         let backends: Vec<i64> = self
             .backends()
             .into_iter()
@@ -627,12 +651,12 @@ impl Stage for RealStage {
             .map(|(_, backend)| backend)
             .collect();
         match &mut self.server {
-            Server::Postgres(server) => server.hold(&backends),
+            Server::Postgres(server) => server.suspend(&backends),
             _ => Ok(()),
         }
     }
 
-    fn go_first(&mut self, session: SessionId) -> Result<(), StageError> {
+    fn prioritize(&mut self, session: SessionId) -> Result<(), HarnessError> {
         let others: Vec<i64> = self
             .busy()
             .into_iter()
@@ -640,23 +664,23 @@ impl Stage for RealStage {
             .map(|(_, backend)| backend)
             .collect();
         match &mut self.server {
-            Server::Postgres(server) => server.keep_behind(&others),
+            Server::Postgres(server) => server.defer(&others),
             _ => Ok(()),
         }
     }
 
-    fn drop_client(&mut self, session: SessionId) -> Result<(), StageError> {
+    fn drop_client(&mut self, session: SessionId) -> Result<(), HarnessError> {
         // The connection stays open and unused: what a server sees of a machine that lost its
         // network. It notices when somebody terminates the session.
         let is_embedded = matches!(self.server, Server::Sqlite(_));
-        self.slot(session)?.unheard = true;
+        self.slot(session)?.disconnected = true;
         if is_embedded {
             return self.terminate(session);
         }
         Ok(())
     }
 
-    fn terminate(&mut self, session: SessionId) -> Result<(), StageError> {
+    fn terminate(&mut self, session: SessionId) -> Result<(), HarnessError> {
         if self.pooled().is_some() {
             return self.terminate_pooled(session);
         }
@@ -667,24 +691,24 @@ impl Stage for RealStage {
             Server::Sqlite(_) => {
                 let open = std::mem::replace(
                     &mut self.slot(session)?.session,
-                    RealSession::closed(Dialect::Sqlite),
+                    LiveSession::closed(Dialect::Sqlite),
                 );
                 match self.runtime.block_on(open.close()) {
                     // Closed already: when its client went away.
                     Err(error) if error.class == ErrorClass::ConnectionLost => Ok(()),
-                    closed => closed.map_err(failed("cannot close a session")),
+                    closed => closed.map_err(with_context("cannot close a session")),
                 }
             }
         }
     }
 
-    fn advance(&mut self, by: Duration) -> Result<(), StageError> {
+    fn advance(&mut self, by: Duration) -> Result<(), HarnessError> {
         // The sessions live on threads of their own.
         std::thread::sleep(by);
         Ok(())
     }
 
-    fn query(&mut self, sql: &str) -> Result<Result<Reply, DbError>, StageError> {
+    fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError> {
         on!(&mut self.server, server => self.runtime.block_on(server.query(sql)))
     }
 }

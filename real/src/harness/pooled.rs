@@ -10,37 +10,37 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{Host, Session, Value};
-use rowlock_scenarios::harness::{Paused, StageError};
+use rowlock_scenarios::harness::{HarnessError, Paused};
 
-use super::{failed, failure};
-use crate::host::RealHost;
+use super::{harness_error, with_context};
+use crate::host::LiveHost;
 use crate::postgres::PostgresTarget;
 use crate::server::{PgBouncer, PostgresServer};
-use crate::session::RealSession;
+use crate::session::LiveSession;
 
 /// A server connection of the pooler.
 #[derive(Debug)]
-struct Place {
-    keeper: RealSession,
+struct ServerConnection {
+    keeper: LiveSession,
     /// The process id of the server's end.
     backend: i64,
     /// No session has used it yet.
-    fresh: bool,
+    unused: bool,
     /// Who has it.
     user: Option<SessionId>,
 }
 
 /// A pooler, its keepers, and who waits for a server connection.
 #[derive(Debug)]
-pub(super) struct Pooled {
+pub(super) struct PoolController {
     // The keepers before the pooler.
-    places: Vec<Place>,
+    connections: Vec<ServerConnection>,
     queue: Vec<(SessionId, Statement)>,
     pooler: PgBouncer,
     database: String,
 }
 
-impl Pooled {
+impl PoolController {
     /// Starts a pooler for a database, with `size` server connections that are prepared with a
     /// script, and takes hold of all of them.
     pub(super) async fn start(
@@ -48,24 +48,24 @@ impl Pooled {
         database: &str,
         size: u8,
         prepare: &str,
-    ) -> Result<Pooled, StageError> {
+    ) -> Result<PoolController, HarnessError> {
         let pooler = PgBouncer::start(server, size, prepare);
-        let pooler = pooler.map_err(|error| failure(error.to_string()))?;
-        let mut pooled = Pooled {
-            places: Vec::new(),
+        let pooler = pooler.map_err(|error| harness_error(error.to_string()))?;
+        let mut pooled = PoolController {
+            connections: Vec::new(),
             queue: Vec::new(),
             pooler,
             database: database.to_owned(),
         };
         for _ in 0..size {
-            let host = RealHost::new("rowlock keeper", pooled.target());
+            let host = LiveHost::new("rowlock keeper", pooled.target());
             let keeper = host.connect().await;
-            let mut keeper = keeper.map_err(failed("cannot connect to the pooler"))?;
-            let backend = hold(&mut keeper).await?;
-            pooled.places.push(Place {
+            let mut keeper = keeper.map_err(with_context("cannot connect to the pooler"))?;
+            let backend = occupy_connection(&mut keeper).await?;
+            pooled.connections.push(ServerConnection {
                 keeper,
                 backend,
-                fresh: true,
+                unused: true,
                 user: None,
             });
         }
@@ -79,7 +79,7 @@ impl Pooled {
 
     /// The server's end of a session, while it has one.
     pub(super) fn backend(&self, session: SessionId) -> Option<i64> {
-        let place = self.places.iter().find(|p| p.user == Some(session))?;
+        let place = self.connections.iter().find(|p| p.user == Some(session))?;
         Some(place.backend)
     }
 
@@ -89,13 +89,13 @@ impl Pooled {
     }
 
     /// Server connections to choose from: those that are free, of the fresh ones only the first.
-    fn free(&self) -> Vec<u8> {
+    fn free_connections(&self) -> Vec<u8> {
         let mut fresh = false;
-        let places = self.places.iter().zip(0u8..);
+        let places = self.connections.iter().zip(0u8..);
         places
             .filter(|(place, _)| {
-                let is_free = place.user.is_none() && (!place.fresh || !fresh);
-                fresh |= is_free && place.fresh;
+                let is_free = place.user.is_none() && (!place.unused || !fresh);
+                fresh |= is_free && place.unused;
                 is_free
             })
             .map(|(_, at)| at)
@@ -108,12 +108,12 @@ impl Pooled {
         &mut self,
         session: SessionId,
         statement: &Statement,
-    ) -> Result<bool, StageError> {
+    ) -> Result<bool, HarnessError> {
         if self.backend(session).is_some() {
             return Ok(true);
         }
-        if let ([only], true) = (&self.free()[..], self.queue.is_empty()) {
-            self.give(session, *only).await?;
+        if let ([only], true) = (&self.free_connections()[..], self.queue.is_empty()) {
+            self.assign(session, *only).await?;
             return Ok(true);
         }
         self.queue.push((session, statement.clone()));
@@ -125,13 +125,13 @@ impl Pooled {
         &mut self,
         session: SessionId,
         place: u8,
-    ) -> Result<Statement, StageError> {
+    ) -> Result<Statement, HarnessError> {
         let is_first = self
             .queue
             .first()
             .is_some_and(|(first, _)| *first == session);
-        if !is_first || !self.free().contains(&place) {
-            return Err(failure(format!(
+        if !is_first || !self.free_connections().contains(&place) {
+            return Err(harness_error(format!(
                 "session {} is not the first that waits for a server connection, or connection {} is \
                  not free",
                 session.0,
@@ -139,28 +139,28 @@ impl Pooled {
             )));
         }
         let (_, statement) = self.queue.remove(0);
-        self.give(session, place).await?;
+        self.assign(session, place).await?;
         Ok(statement)
     }
 
-    async fn give(&mut self, session: SessionId, place: u8) -> Result<(), StageError> {
-        let place = &mut self.places[usize::from(place)];
-        let released = place.keeper.exec("ROLLBACK", &[]).await;
-        released.map_err(failed("a keeper lost its server connection"))?;
-        place.fresh = false;
+    async fn assign(&mut self, session: SessionId, place: u8) -> Result<(), HarnessError> {
+        let place = &mut self.connections[usize::from(place)];
+        let released = place.keeper.execute("ROLLBACK", &[]).await;
+        released.map_err(with_context("a keeper lost its server connection"))?;
+        place.unused = false;
         place.user = Some(session);
         Ok(())
     }
 
     /// Takes back the server connections of sessions whose transactions have ended: those of `idle`,
     /// which the server calls idle.
-    pub(super) async fn take_back(&mut self, idle: &[SessionId]) -> Result<(), StageError> {
-        for place in &mut self.places {
+    pub(super) async fn reclaim(&mut self, idle: &[SessionId]) -> Result<(), HarnessError> {
+        for place in &mut self.connections {
             if place.user.is_some_and(|user| idle.contains(&user)) {
                 place.user = None;
-                let backend = hold(&mut place.keeper).await?;
+                let backend = occupy_connection(&mut place.keeper).await?;
                 if backend != place.backend {
-                    return Err(failure(
+                    return Err(harness_error(
                         "the pooler gave a keeper another server connection than the one that was free",
                     ));
                 }
@@ -170,20 +170,23 @@ impl Pooled {
     }
 
     /// A session is gone, and the server connection with it that it had: the pooler opens a new one.
-    pub(super) async fn leave(&mut self, session: SessionId) -> Result<(), StageError> {
+    pub(super) async fn remove_session(&mut self, session: SessionId) -> Result<(), HarnessError> {
         self.queue.retain(|(queued, _)| *queued != session);
-        let place = self.places.iter_mut().find(|p| p.user == Some(session));
+        let place = self
+            .connections
+            .iter_mut()
+            .find(|p| p.user == Some(session));
         if let Some(place) = place {
             place.user = None;
-            place.fresh = true;
-            place.backend = hold(&mut place.keeper).await?;
+            place.unused = true;
+            place.backend = occupy_connection(&mut place.keeper).await?;
         }
         Ok(())
     }
 
     /// The sessions that have a server connection, with its number.
     pub(super) fn users(&self) -> Vec<(SessionId, i64)> {
-        let users = self.places.iter();
+        let users = self.connections.iter();
         users
             .filter_map(|place| Some((place.user?, place.backend)))
             .collect()
@@ -191,12 +194,12 @@ impl Pooled {
 
     /// The numbers of all server connections.
     pub(super) fn backends(&self) -> impl Iterator<Item = i64> {
-        self.places.iter().map(|place| place.backend)
+        self.connections.iter().map(|place| place.backend)
     }
 
     /// Who waits for a server connection while there are some.
     pub(super) fn paused(&self) -> Vec<Paused> {
-        if self.free().is_empty() {
+        if self.free_connections().is_empty() {
             return Vec::new();
         }
         let paused = self.queue.iter().map(|(session, _)| Paused {
@@ -208,7 +211,7 @@ impl Pooled {
 
     /// Who waits because there is none, and those who have them.
     pub(super) fn waiting(&self) -> (Vec<SessionId>, Vec<SessionId>) {
-        if !self.free().is_empty() {
+        if !self.free_connections().is_empty() {
             return (Vec::new(), Vec::new());
         }
         let mut users: Vec<SessionId> = self.users().into_iter().map(|(user, _)| user).collect();
@@ -221,12 +224,12 @@ impl Pooled {
 }
 
 /// Begins a keeper's transaction; the server connection that it has.
-async fn hold(keeper: &mut RealSession) -> Result<i64, StageError> {
-    let what = "a keeper cannot take a server connection";
-    let begun = keeper.exec("BEGIN", &[]).await;
-    begun.map_err(failed(what))?;
-    let reply = keeper.exec("SELECT pg_backend_pid()", &[]).await;
-    let reply = reply.map_err(failed(what))?;
+async fn occupy_connection(keeper: &mut LiveSession) -> Result<i64, HarnessError> {
+    let context = "a keeper cannot take a server connection";
+    let begun = keeper.execute("BEGIN", &[]).await;
+    begun.map_err(with_context(context))?;
+    let reply = keeper.execute("SELECT pg_backend_pid()", &[]).await;
+    let reply = reply.map_err(with_context(context))?;
     let pid = reply.scalar().and_then(Value::as_int);
-    pid.ok_or_else(|| failure(what))
+    pid.ok_or_else(|| harness_error(context))
 }

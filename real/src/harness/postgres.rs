@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::{DbError, Dialect, ErrorClass, Isolation, Reply, Session, Value};
-use rowlock_scenarios::harness::{Blocked, PausePlan, Paused, StageError};
+use rowlock_model::{DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value};
+use rowlock_scenarios::harness::{Blocked, HarnessError, PausePlan, Paused};
 
 use super::gate::{self, Gates};
-use super::pooled::Pooled;
-use super::stopped::Stopped;
-use super::{DeadlockTimeouts, failed, failure};
-use crate::postgres::{PostgresLink, PostgresTarget};
+use super::pooled::PoolController;
+use super::stopped::SuspendedBackends;
+use super::{DeadlockTimeouts, harness_error, with_context};
+use crate::postgres::{PostgresConn, PostgresTarget};
 use crate::server::PostgresServer;
-use crate::session::{Link, RealSession};
+use crate::session::{DriverConnection, LiveSession};
 use crate::target::Target;
 
 /// How long the stage's own queries wait for a lock before they give up: it never joins a queue
@@ -27,20 +27,20 @@ enum Ownership {
     Server {
         // Kept for its life.
         server: Arc<PostgresServer>,
-        admin: Box<PostgresLink>,
+        admin: Box<PostgresConn>,
     },
     /// One database is at our disposal: it is emptied for each run.
     Database,
 }
 
 #[derive(Debug)]
-pub(crate) struct PostgresStage {
+pub(crate) struct PostgresHarness {
     /// Backends that are held back; first, since a server waits for them when it ends.
-    stopped: Stopped,
+    suspended: SuspendedBackends,
     /// Those that are held back until another one has gone on.
-    behind: Stopped,
+    deferred: SuspendedBackends,
     // Sessions before the server that they are on.
-    observer: Option<PostgresLink>,
+    observer: Option<PostgresConn>,
     ownership: Ownership,
     target: PostgresTarget,
     timeouts: DeadlockTimeouts,
@@ -52,24 +52,24 @@ pub(crate) struct PostgresStage {
     /// Server connections of the pooler through which sessions shall go; 0: none.
     pool_size: u8,
     /// That pooler, once there is a session.
-    pub(super) pooled: Option<Pooled>,
+    pub(super) pooled: Option<PoolController>,
 }
 
-impl PostgresStage {
+impl PostgresHarness {
     pub(crate) async fn on_server(
         server: Arc<PostgresServer>,
         timeouts: DeadlockTimeouts,
-    ) -> Result<PostgresStage, StageError> {
+    ) -> Result<PostgresHarness, HarnessError> {
         let admin = server
             .target("postgres")
             .with_application_name("rowlock admin")
             .connect()
             .await
-            .map_err(failed("cannot connect to the throwaway server"))?;
+            .map_err(with_context("cannot connect to the throwaway server"))?;
         let version = admin.version();
-        Ok(PostgresStage {
-            stopped: Stopped::default(),
-            behind: Stopped::default(),
+        Ok(PostgresHarness {
+            suspended: SuspendedBackends::default(),
+            deferred: SuspendedBackends::default(),
             observer: None,
             target: server.target(&server.fresh_database_name()),
             ownership: Ownership::Server {
@@ -90,38 +90,38 @@ impl PostgresStage {
     pub(crate) async fn on_url(
         target: &PostgresTarget,
         timeouts: DeadlockTimeouts,
-    ) -> Result<PostgresStage, StageError> {
+    ) -> Result<PostgresHarness, HarnessError> {
         let mut observer = target
             .with_application_name("rowlock observer")
             .connect()
             .await
-            .map_err(failed("cannot connect to the server"))?;
+            .map_err(with_context("cannot connect to the server"))?;
         let reply = observer
-            .exec(
+            .execute(
                 "SELECT pg_catalog.shobj_description(d.oid, 'pg_database'), r.rolsuper, d.datname \
                  FROM pg_catalog.pg_database d, pg_catalog.pg_roles r \
                  WHERE d.datname = pg_catalog.current_database() AND r.rolname = current_user",
                 &[],
             )
             .await
-            .map_err(failed("cannot look at the database"))?;
+            .map_err(with_context("cannot look at the database"))?;
         let row = reply
             .rows
             .first()
-            .ok_or_else(|| failure("the database cannot be looked up"))?;
+            .ok_or_else(|| harness_error("the database cannot be looked up"))?;
         let comment = row[0].as_str().unwrap_or("");
         let name = row[2].as_str().unwrap_or("").to_owned();
         if !comment.contains(Target::DISPOSABLE) && !name.ends_with("_rowlock") {
-            return Err(failure(format!(
+            return Err(harness_error(format!(
                 "database `{name}` is not marked as disposable: a run drops everything in it and \
                  ends the sessions of others; to allow that: COMMENT ON DATABASE {} IS '{}'",
                 quote_identifier(&name),
                 Target::DISPOSABLE
             )));
         }
-        Ok(PostgresStage {
-            stopped: Stopped::default(),
-            behind: Stopped::default(),
+        Ok(PostgresHarness {
+            suspended: SuspendedBackends::default(),
+            deferred: SuspendedBackends::default(),
             version: observer.version(),
             observer: Some(observer),
             ownership: Ownership::Database,
@@ -148,7 +148,7 @@ impl PostgresStage {
         self.version.clone()
     }
 
-    pub(crate) async fn reset(&mut self, setup: &[String]) -> Result<(), StageError> {
+    pub(crate) async fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {
         self.victims.clear();
         self.gates = None;
         self.pool_size = 0;
@@ -157,23 +157,24 @@ impl PostgresStage {
             Ownership::Server { admin, .. } => {
                 self.observer = None;
                 let name = quote_identifier(self.target.database());
-                if !ask_texts(admin, "SELECT gid FROM pg_prepared_xacts")
+                if !query_strings(admin, "SELECT gid FROM pg_prepared_xacts")
                     .await?
                     .is_empty()
                 {
                     let inside = self.target.with_application_name("rowlock admin");
                     let inside = inside.connect().await;
-                    let mut inside = inside.map_err(failed("cannot connect to the database"))?;
-                    end_prepared(&mut inside).await?;
+                    let mut inside =
+                        inside.map_err(with_context("cannot connect to the database"))?;
+                    roll_back_prepared(&mut inside).await?;
                 }
                 let mut script = vec![format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)")];
-                script.extend(ask_texts(admin, DROP_ROLES).await?);
+                script.extend(query_strings(admin, DROP_ROLES).await?);
                 script.push(format!("CREATE DATABASE {name}"));
                 for sql in script {
                     admin
-                        .exec(&sql, &[])
+                        .execute(&sql, &[])
                         .await
-                        .map_err(failed("cannot create a fresh database"))?;
+                        .map_err(with_context("cannot create a fresh database"))?;
                 }
                 // Types of the old database may have the numbers of new ones.
                 self.target = self.target.with_database(self.target.database());
@@ -188,33 +189,33 @@ impl PostgresStage {
                 .with_setting("lock_timeout", OBSERVER_LOCK_TIMEOUT)
                 .connect()
                 .await
-                .map_err(failed("cannot connect to the fresh database"))?;
+                .map_err(with_context("cannot connect to the fresh database"))?;
             self.observer = Some(observer);
         }
         Ok(())
     }
 
     /// Ends all other sessions of the database, and drops all that is in it.
-    async fn empty_database(&mut self) -> Result<(), StageError> {
+    async fn empty_database(&mut self) -> Result<(), HarnessError> {
         let observer = self.observer()?;
-        end_prepared(observer).await?;
+        roll_back_prepared(observer).await?;
         observer
-            .exec(
+            .execute(
                 "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity \
                  WHERE datname = current_database() AND pid <> pg_backend_pid() \
                  AND backend_type = 'client backend'",
                 &[],
             )
             .await
-            .map_err(failed("cannot end the sessions of an earlier run"))?;
-        let batch = observer.batch(EMPTY_DATABASE).await;
+            .map_err(with_context("cannot end the sessions of an earlier run"))?;
+        let batch = observer.batch_execute(EMPTY_DATABASE).await;
         match batch.map(|batch| batch.error) {
             Ok(None) => Ok(()),
-            Ok(Some(error)) | Err(error) => Err(failed("cannot empty the database")(error)),
+            Ok(Some(error)) | Err(error) => Err(with_context("cannot empty the database")(error)),
         }
     }
 
-    async fn run_setup(&self, setup: &[String]) -> Result<(), StageError> {
+    async fn run_setup(&self, setup: &[String]) -> Result<(), HarnessError> {
         if setup.is_empty() {
             return Ok(());
         }
@@ -223,20 +224,20 @@ impl PostgresStage {
             .with_application_name("rowlock set-up")
             .connect()
             .await
-            .map_err(failed("cannot connect for the set-up"))?;
+            .map_err(with_context("cannot connect for the set-up"))?;
         for script in setup {
             super::run_setup_script(&mut session, script).await?;
         }
         session
             .close()
             .await
-            .map_err(failed("the set-up session was lost"))
+            .map_err(with_context("the set-up session was lost"))
     }
 
-    fn observer(&mut self) -> Result<&mut PostgresLink, StageError> {
+    fn observer(&mut self) -> Result<&mut PostgresConn, HarnessError> {
         self.observer
             .as_mut()
-            .ok_or_else(|| failure("the stage has no database yet: reset it first"))
+            .ok_or_else(|| harness_error("the stage has no database yet: reset it first"))
     }
 
     pub(super) async fn connect(
@@ -244,7 +245,7 @@ impl PostgresStage {
         id: SessionId,
         label: &str,
         isolation: Option<Isolation>,
-    ) -> Result<RealSession, StageError> {
+    ) -> Result<LiveSession, HarnessError> {
         if self.pool_size > 0 {
             return self.pooled_session(label, isolation).await;
         }
@@ -258,56 +259,56 @@ impl PostgresStage {
         let link = target
             .connect()
             .await
-            .map_err(failed(&format!("session `{label}` cannot connect")))?;
-        let mut session = RealSession::on_postgres(link);
+            .map_err(with_context(&format!("session `{label}` cannot connect")))?;
+        let mut session = LiveSession::from_postgres(link);
         if let Some(gates) = &mut self.gates {
-            gates.admit(id, &mut session).await?;
+            gates.configure_session(id, &mut session).await?;
         }
         Ok(session)
     }
 
     /// Holds these backends back, which wait for a lock, and no others. Only where that is possible.
-    pub(super) fn hold(&mut self, backends: &[i64]) -> Result<(), StageError> {
-        match self.can_stop() {
-            true => self.stopped.set(backends),
+    pub(super) fn suspend(&mut self, backends: &[i64]) -> Result<(), HarnessError> {
+        match self.can_suspend() {
+            true => self.suspended.set(backends),
             false => Ok(()),
         }
     }
 
     /// Holds these back as well, until [`let_others_go`](Self::let_others_go).
-    pub(super) fn keep_behind(&mut self, backends: &[i64]) -> Result<(), StageError> {
+    pub(super) fn defer(&mut self, backends: &[i64]) -> Result<(), HarnessError> {
         let mut backends = backends.to_vec();
-        backends.retain(|backend| !self.stopped.has(*backend));
-        match self.can_stop() {
-            true => self.behind.set(&backends),
+        backends.retain(|backend| !self.suspended.contains(*backend));
+        match self.can_suspend() {
+            true => self.deferred.set(&backends),
             false => Ok(()),
         }
     }
 
     /// Lets those go on that were kept behind; whether there are any.
-    pub(super) fn let_others_go(&mut self) -> bool {
-        let any = !self.behind.is_empty();
-        self.behind.release(|_| true);
+    pub(super) fn resume_deferred(&mut self) -> bool {
+        let any = !self.deferred.is_empty();
+        self.deferred.resume(|_| true);
         any
     }
 
     /// Nobody is held back any more.
-    pub(super) fn let_all_go(&mut self) {
-        self.stopped.release(|_| true);
-        self.behind.release(|_| true);
+    pub(super) fn resume_all(&mut self) {
+        self.suspended.resume(|_| true);
+        self.deferred.resume(|_| true);
     }
 
     /// Backends may be stopped on a server that is ours, where they wait for locks and for nothing else: no
     /// pooler, and no gate.
-    fn can_stop(&self) -> bool {
+    fn can_suspend(&self) -> bool {
         let ours = matches!(self.ownership, Ownership::Server { .. });
         ours && self.pool_size == 0 && self.gates.is_none()
     }
 
     /// Sessions from now on go through a pooler with so many server connections.
-    pub(super) fn pool(&mut self, size: u8) -> Result<(), StageError> {
+    pub(super) fn set_pool_size(&mut self, size: u8) -> Result<(), HarnessError> {
         if size > 0 && !matches!(self.ownership, Ownership::Server { .. }) {
-            return Err(failure(
+            return Err(harness_error(
                 "a pooler is started in front of a throwaway server only (`--on postgres`)",
             ));
         }
@@ -320,22 +321,22 @@ impl PostgresStage {
         &mut self,
         label: &str,
         isolation: Option<Isolation>,
-    ) -> Result<RealSession, StageError> {
+    ) -> Result<LiveSession, HarnessError> {
         if self.pooled.is_none() {
             self.start_pooler(isolation).await?;
         }
         let pooled = self.pooled.as_ref();
         let target = pooled
-            .ok_or_else(|| failure("there is no pooler"))?
+            .ok_or_else(|| harness_error("there is no pooler"))?
             .target();
         let link = target.with_application_name(label).connect().await;
-        let link = link.map_err(failed(&format!("session `{label}` cannot connect")))?;
-        Ok(RealSession::on_postgres(link))
+        let link = link.map_err(with_context(&format!("session `{label}` cannot connect")))?;
+        Ok(LiveSession::from_postgres(link))
     }
 
-    async fn start_pooler(&mut self, isolation: Option<Isolation>) -> Result<(), StageError> {
+    async fn start_pooler(&mut self, isolation: Option<Isolation>) -> Result<(), HarnessError> {
         let Ownership::Server { server, .. } = &self.ownership else {
-            return Err(failure(
+            return Err(harness_error(
                 "a pooler is started in front of a throwaway server only (`--on postgres`)",
             ));
         };
@@ -349,7 +350,7 @@ impl PostgresStage {
         }
         let (server, database) = (Arc::clone(server), self.target.database().to_owned());
         let size = self.pool_size;
-        self.pooled = Some(Pooled::start(server, &database, size, &prepare).await?);
+        self.pooled = Some(PoolController::start(server, &database, size, &prepare).await?);
         Ok(())
     }
 
@@ -357,28 +358,28 @@ impl PostgresStage {
     /// says; each is given with the number of its backend.
     pub(super) async fn free_connections(
         &mut self,
-        answered: &[(SessionId, i64)],
-    ) -> Result<(), StageError> {
-        if answered.is_empty() {
+        completed: &[(SessionId, i64)],
+    ) -> Result<(), HarnessError> {
+        if completed.is_empty() {
             return Ok(());
         }
         let sql = format!(
             "SELECT pid FROM pg_stat_activity WHERE state = 'idle' AND pid = ANY ('{}'::int[])",
-            pids(answered)
+            pids(completed)
         );
-        let reply = self.ask(&sql).await?;
+        let reply = self.observer_query(&sql).await?;
         let idle: Vec<i64> = reply
             .rows
             .iter()
             .filter_map(|row| row[0].as_int())
             .collect();
-        let idle: Vec<SessionId> = answered
+        let idle: Vec<SessionId> = completed
             .iter()
             .filter(|(_, pid)| idle.contains(pid))
             .map(|(session, _)| *session)
             .collect();
         match &mut self.pooled {
-            Some(pooled) => pooled.take_back(&idle).await,
+            Some(pooled) => pooled.reclaim(&idle).await,
             None => Ok(()),
         }
     }
@@ -393,19 +394,19 @@ impl PostgresStage {
     }
 
     /// How long to wait for a deadlock to be found.
-    pub(super) fn victim_timeout(&self) -> Result<Duration, StageError> {
+    pub(super) fn victim_timeout(&self) -> Result<Duration, HarnessError> {
         Ok(self.timeouts.victim + Duration::from_secs(10))
     }
 
     pub(super) async fn plan_victims(
         &mut self,
         victims: &[SessionId],
-        open: Vec<(SessionId, &mut RealSession)>,
-    ) -> Result<(), StageError> {
+        open: Vec<(SessionId, &mut LiveSession)>,
+    ) -> Result<(), HarnessError> {
         if self.pooled.is_some() {
             return match victims.is_empty() {
                 true => Ok(()),
-                false => Err(failure(
+                false => Err(harness_error(
                     "deadlock victims cannot be planned behind a pooler",
                 )),
             };
@@ -414,7 +415,7 @@ impl PostgresStage {
         if !self.is_superuser {
             return match victims.is_empty() {
                 true => Ok(()),
-                false => Err(failure(
+                false => Err(harness_error(
                     "deadlock victims can be planned as a superuser only (deadlock_timeout)",
                 )),
             };
@@ -425,9 +426,9 @@ impl PostgresStage {
             }
             let sql = format!("SET deadlock_timeout = '{}'", self.deadlock_timeout(id));
             session
-                .exec(&sql, &[])
+                .execute(&sql, &[])
                 .await
-                .map_err(failed("cannot set a deadlock timeout"))?;
+                .map_err(with_context("cannot set a deadlock timeout"))?;
         }
         Ok(())
     }
@@ -436,21 +437,21 @@ impl PostgresStage {
     pub(super) async fn pause_at(
         &mut self,
         plan: &PausePlan,
-        open: Vec<(SessionId, &mut RealSession)>,
-    ) -> Result<(), StageError> {
+        open: Vec<(SessionId, &mut LiveSession)>,
+    ) -> Result<(), HarnessError> {
         let mut gates = Gates::install(&self.target, plan).await?;
         for (id, session) in open {
-            gates.admit(id, session).await?;
+            gates.configure_session(id, session).await?;
         }
         self.gates = Some(gates);
         Ok(())
     }
 
     /// Before a statement is sent, if there are gates.
-    pub(super) async fn before(
+    pub(super) async fn before_send(
         &mut self,
         id: SessionId,
-        session: &mut RealSession,
+        session: &mut LiveSession,
         statement: &Statement,
     ) {
         if let Some(gates) = &mut self.gates {
@@ -462,30 +463,30 @@ impl PostgresStage {
     pub(super) async fn paused(
         &mut self,
         all: &[(SessionId, i64)],
-    ) -> Result<Vec<Paused>, StageError> {
+    ) -> Result<Vec<Paused>, HarnessError> {
         if let Some(pooled) = &self.pooled {
             return Ok(pooled.paused());
         }
         if self.gates.is_none() {
             return Ok(Vec::new());
         }
-        let reply = self.ask(&gate::standing()).await?;
+        let reply = self.observer_query(&gate::paused_sessions_query()).await?;
         let Some(gates) = &self.gates else {
             return Ok(Vec::new());
         };
         let rows = reply.rows.iter();
         let mut paused: Vec<Paused> = rows
-            .filter_map(|row| gate::paused(row, all, gates))
+            .filter_map(|row| gate::parse_paused(row, all, gates))
             .collect();
         paused.sort_by_key(|paused| paused.session);
         Ok(paused)
     }
 
     /// Lets a session pass its gate.
-    pub(super) async fn proceed(&mut self, id: SessionId) -> Result<(), StageError> {
+    pub(super) async fn proceed(&mut self, id: SessionId) -> Result<(), HarnessError> {
         match &mut self.gates {
             Some(gates) => gates.pass(id).await,
-            None => Err(failure("no session pauses")),
+            None => Err(harness_error("no session pauses")),
         }
     }
 
@@ -494,7 +495,7 @@ impl PostgresStage {
         &mut self,
         busy: &[(SessionId, i64)],
         all: &[(SessionId, i64)],
-    ) -> Result<Vec<SessionId>, StageError> {
+    ) -> Result<Vec<SessionId>, HarnessError> {
         // As PostgreSQL's isolation tester asks. A blocker with the number 0 is a prepared
         // transaction, which that tester does not count.
         let sql = format!(
@@ -502,14 +503,14 @@ impl PostgresStage {
              WHERE NOT (pg_isolation_test_session_is_blocked(pid, '{}') \
              OR 0 = ANY (pg_blocking_pids(pid)))",
             pids(busy),
-            self.blocking(all)
+            self.possible_blockers(all)
         );
-        let reply = self.ask(&sql).await?;
+        let reply = self.observer_query(&sql).await?;
         let mut running: Vec<i64> = reply
             .rows
             .iter()
             .filter_map(|row| row[0].as_int())
-            .filter(|pid| !self.stopped.has(*pid) && !self.behind.has(*pid))
+            .filter(|pid| !self.suspended.contains(*pid) && !self.deferred.contains(*pid))
             .collect();
         for paused in self.paused(all).await? {
             let pid = all.iter().find(|(s, _)| *s == paused.session);
@@ -527,7 +528,7 @@ impl PostgresStage {
         busy: &[(SessionId, i64)],
         all: &[(SessionId, i64)],
         labels: &[&str],
-    ) -> Result<Vec<Blocked>, StageError> {
+    ) -> Result<Vec<Blocked>, HarnessError> {
         if busy.is_empty() {
             return Ok(self.queued());
         }
@@ -543,9 +544,9 @@ impl PostgresStage {
              WHERE pg_isolation_test_session_is_blocked(b.pid, '{}') \
              OR 0 = ANY (pg_blocking_pids(b.pid))",
             pids(busy),
-            self.blocking(all)
+            self.possible_blockers(all)
         );
-        let reply = self.ask(&sql).await?;
+        let reply = self.observer_query(&sql).await?;
         let session_of = |pid: i64| all.iter().find(|(_, p)| *p == pid).map(|(s, _)| *s);
         let mut blocked: Vec<Blocked> = Vec::new();
         for row in reply.rows.iter() {
@@ -568,7 +569,7 @@ impl PostgresStage {
             blocked.push(Blocked {
                 session,
                 blockers,
-                object: describe(row, holder.copied()),
+                object: describe_lock(row, holder.copied()),
             });
         }
         blocked.extend(self.queued());
@@ -579,7 +580,7 @@ impl PostgresStage {
 
     /// The backends that may block a session: behind a pooler idle ones as well, as the text of an
     /// `int[]`.
-    fn blocking(&self, all: &[(SessionId, i64)]) -> String {
+    fn possible_blockers(&self, all: &[(SessionId, i64)]) -> String {
         match &self.pooled {
             None => pids(all),
             Some(pooled) => {
@@ -603,55 +604,64 @@ impl PostgresStage {
         blocked.collect()
     }
 
-    async fn ask(&mut self, sql: &str) -> Result<Reply, StageError> {
+    async fn observer_query(&mut self, sql: &str) -> Result<QueryResult, HarnessError> {
         self.observer()?
-            .exec(sql, &[])
+            .execute(sql, &[])
             .await
-            .map_err(failed("cannot ask the server who is blocked"))
+            .map_err(with_context("cannot ask the server who is blocked"))
     }
 
-    pub(super) async fn terminate(&mut self, pid: i64) -> Result<(), StageError> {
+    pub(super) async fn terminate(&mut self, pid: i64) -> Result<(), HarnessError> {
         // One that is held back would not notice.
-        self.stopped.release(|backend| backend == pid);
-        self.behind.release(|backend| backend == pid);
+        self.suspended.resume(|backend| backend == pid);
+        self.deferred.resume(|backend| backend == pid);
         self.observer()?
-            .exec(&format!("SELECT pg_terminate_backend({pid}, 10000)"), &[])
+            .execute(&format!("SELECT pg_terminate_backend({pid}, 10000)"), &[])
             .await
-            .map_err(failed("cannot end a session"))?;
+            .map_err(with_context("cannot end a session"))?;
         Ok(())
     }
 
     /// Ends the server connection that a session of the pooler has, if it has one.
-    pub(super) async fn terminate_pooled(&mut self, session: SessionId) -> Result<(), StageError> {
+    pub(super) async fn terminate_pooled(
+        &mut self,
+        session: SessionId,
+    ) -> Result<(), HarnessError> {
         let pooled = self.pooled.as_ref();
         if let Some(backend) = pooled.and_then(|pooled| pooled.backend(session)) {
             self.terminate(backend).await?;
         }
         match &mut self.pooled {
-            Some(pooled) => pooled.leave(session).await,
+            Some(pooled) => pooled.remove_session(session).await,
             None => Ok(()),
         }
     }
 
     /// Those of some backends that are gone.
-    pub(super) async fn gone(&mut self, backends: &[i64]) -> Result<Vec<i64>, StageError> {
+    pub(super) async fn exited_backends(
+        &mut self,
+        backends: &[i64],
+    ) -> Result<Vec<i64>, HarnessError> {
         let list: Vec<String> = backends.iter().map(ToString::to_string).collect();
         let sql = format!(
             "SELECT pid FROM unnest('{{{}}}'::int[]) AS pid \
              WHERE NOT EXISTS (SELECT FROM pg_stat_activity a WHERE a.pid = pid.pid)",
             list.join(",")
         );
-        let reply = self.ask(&sql).await?;
+        let reply = self.observer_query(&sql).await?;
         let pids = reply.rows.iter().filter_map(|row| row[0].as_int());
         Ok(pids.collect())
     }
 
-    pub(super) async fn query(&mut self, sql: &str) -> Result<Result<Reply, DbError>, StageError> {
-        match self.observer()?.exec(sql, &[]).await {
+    pub(super) async fn query(
+        &mut self,
+        sql: &str,
+    ) -> Result<Result<QueryResult, DbError>, HarnessError> {
+        match self.observer()?.execute(sql, &[]).await {
             Err(error) if error.class == ErrorClass::ConnectionLost => {
-                Err(failed("the observing session was lost")(error))
+                Err(with_context("the observing session was lost")(error))
             }
-            answer => Ok(answer),
+            result => Ok(result),
         }
     }
 }
@@ -663,7 +673,7 @@ fn pids(sessions: &[(SessionId, i64)]) -> String {
 }
 
 /// The lock that a row of [`PostgresStage::blocked`] waits for, in words.
-fn describe(row: &[Value], holder: Option<&str>) -> String {
+fn describe_lock(row: &[Value], holder: Option<&str>) -> String {
     let text = |i: usize| match &row[i] {
         Value::Null => "?".to_owned(),
         value => value.to_string(),
@@ -691,20 +701,20 @@ const DROP_ROLES: &str =
     "SELECT format('DROP ROLE %I', rolname) FROM pg_roles WHERE oid >= 16384 ORDER BY oid";
 
 /// The first column of a query's rows.
-async fn ask_texts(link: &mut PostgresLink, sql: &str) -> Result<Vec<String>, StageError> {
-    let reply = link.exec(sql, &[]).await;
-    let reply = reply.map_err(failed("cannot look at the server"))?;
+async fn query_strings(link: &mut PostgresConn, sql: &str) -> Result<Vec<String>, HarnessError> {
+    let reply = link.execute(sql, &[]).await;
+    let reply = reply.map_err(with_context("cannot look at the server"))?;
     let texts = reply.rows.iter().filter_map(|row| row[0].as_str());
     Ok(texts.map(str::to_owned).collect())
 }
 
 /// Rolls back what earlier runs have prepared in the database: it would keep its locks for ever.
-async fn end_prepared(link: &mut PostgresLink) -> Result<(), StageError> {
+async fn roll_back_prepared(link: &mut PostgresConn) -> Result<(), HarnessError> {
     let sql = "SELECT format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts \
          WHERE database = current_database()";
-    for statement in ask_texts(link, sql).await? {
-        let done = link.exec(&statement, &[]).await;
-        done.map_err(failed("cannot end a prepared transaction"))?;
+    for statement in query_strings(link, sql).await? {
+        let done = link.execute(&statement, &[]).await;
+        done.map_err(with_context("cannot end a prepared transaction"))?;
     }
     Ok(())
 }

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Dialect, Isolation, Reply};
-use rowlock_scenarios::harness::{Blocked, StageError};
+use rowlock_model::{DbError, Dialect, Isolation, QueryResult};
+use rowlock_scenarios::harness::{Blocked, HarnessError};
 
-use super::{failed, failure};
+use super::{harness_error, with_context};
 use crate::directory::PrivateDirectory;
-use crate::session::{Link, RealSession};
+use crate::session::{DriverConnection, LiveSession};
 use crate::sqlite::{Journal, SqliteTarget};
 
 #[derive(Debug)]
-pub(super) struct SqliteStage {
+pub(super) struct SqliteHarness {
     directory: PrivateDirectory,
     journal: Journal,
     /// Counts the runs, each on a file of its own.
@@ -20,23 +20,24 @@ pub(super) struct SqliteStage {
     version: String,
 }
 
-impl SqliteStage {
-    pub(super) async fn open(journal: Journal) -> Result<SqliteStage, StageError> {
-        let directory = PrivateDirectory::create("sqlite")
-            .map_err(|cause| failure(format!("cannot create a temporary directory: {cause}")))?;
-        let mut stage = SqliteStage {
+impl SqliteHarness {
+    pub(super) async fn open(journal: Journal) -> Result<SqliteHarness, HarnessError> {
+        let directory = PrivateDirectory::create("sqlite").map_err(|cause| {
+            harness_error(format!("cannot create a temporary directory: {cause}"))
+        })?;
+        let mut harness = SqliteHarness {
             directory,
             journal,
             run: 0,
             version: String::new(),
         };
-        let link = stage
+        let link = harness
             .target()
             .connect()
             .await
-            .map_err(failed("cannot create a database file"))?;
-        stage.version = link.version();
-        Ok(stage)
+            .map_err(with_context("cannot create a database file"))?;
+        harness.version = link.version();
+        Ok(harness)
     }
 
     pub(super) fn dialect(&self) -> Dialect {
@@ -52,7 +53,7 @@ impl SqliteStage {
         SqliteTarget::file(file).throwaway()
     }
 
-    pub(super) async fn reset(&mut self, setup: &[String]) -> Result<(), StageError> {
+    pub(super) async fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {
         // The last session of the old file may still be closing it.
         let old = self.directory.path().join(format!("run-{}.db", self.run));
         let _ = std::fs::remove_file(old);
@@ -61,18 +62,18 @@ impl SqliteStage {
         target
             .set_journal(self.journal)
             .await
-            .map_err(failed("cannot create a database file"))?;
+            .map_err(with_context("cannot create a database file"))?;
         let mut session = target
             .connect()
             .await
-            .map_err(failed("cannot open the database file"))?;
+            .map_err(with_context("cannot open the database file"))?;
         for script in setup {
             super::run_setup_script(&mut session, script).await?;
         }
         session
             .close()
             .await
-            .map_err(failed("cannot close the database file"))
+            .map_err(with_context("cannot close the database file"))
     }
 
     pub(super) async fn connect(
@@ -80,11 +81,11 @@ impl SqliteStage {
         _id: SessionId,
         _label: &str,
         isolation: Option<Isolation>,
-    ) -> Result<RealSession, StageError> {
+    ) -> Result<LiveSession, HarnessError> {
         match isolation {
             None | Some(Isolation::Serializable) => {}
             Some(other) => {
-                return Err(failure(format!(
+                return Err(harness_error(format!(
                     "SQLite has no isolation level {other}; its sessions are serializable"
                 )));
             }
@@ -93,8 +94,8 @@ impl SqliteStage {
             .target()
             .connect()
             .await
-            .map_err(failed("cannot open the database file"))?;
-        Ok(RealSession::on_sqlite(link))
+            .map_err(with_context("cannot open the database file"))?;
+        Ok(LiveSession::from_sqlite(link))
     }
 
     /// With a busy timeout of 0 nothing waits.
@@ -102,7 +103,7 @@ impl SqliteStage {
         &mut self,
         busy: &[(SessionId, i64)],
         _all: &[(SessionId, i64)],
-    ) -> Result<Vec<SessionId>, StageError> {
+    ) -> Result<Vec<SessionId>, HarnessError> {
         Ok(busy.iter().map(|(session, _)| *session).collect())
     }
 
@@ -111,32 +112,35 @@ impl SqliteStage {
         _busy: &[(SessionId, i64)],
         _all: &[(SessionId, i64)],
         _labels: &[&str],
-    ) -> Result<Vec<Blocked>, StageError> {
+    ) -> Result<Vec<Blocked>, HarnessError> {
         Ok(Vec::new())
     }
 
     pub(super) async fn plan_victims(
         &mut self,
         _victims: &[SessionId],
-        _open: Vec<(SessionId, &mut RealSession)>,
-    ) -> Result<(), StageError> {
+        _open: Vec<(SessionId, &mut LiveSession)>,
+    ) -> Result<(), HarnessError> {
         Ok(())
     }
 
-    pub(super) fn victim_timeout(&self) -> Result<Duration, StageError> {
-        Err(failure("SQLite has no deadlocks"))
+    pub(super) fn victim_timeout(&self) -> Result<Duration, HarnessError> {
+        Err(harness_error("SQLite has no deadlocks"))
     }
 
-    pub(super) async fn query(&mut self, sql: &str) -> Result<Result<Reply, DbError>, StageError> {
+    pub(super) async fn query(
+        &mut self,
+        sql: &str,
+    ) -> Result<Result<QueryResult, DbError>, HarnessError> {
         let mut link = self
             .target()
             .connect()
             .await
-            .map_err(failed("cannot open the database file"))?;
-        let answer = link.exec(sql, &[]).await;
+            .map_err(with_context("cannot open the database file"))?;
+        let result = link.execute(sql, &[]).await;
         link.close()
             .await
-            .map_err(failed("cannot close the database file"))?;
-        Ok(answer)
+            .map_err(with_context("cannot close the database file"))?;
+        Ok(result)
     }
 }

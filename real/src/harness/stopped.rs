@@ -4,23 +4,23 @@
 //! several statements in before that. `SIGSTOP` makes the system take that long. A backend is stopped
 //! only while it sleeps in the wait for a lock: it holds nothing then that others need in order to run.
 
-use rowlock_scenarios::harness::StageError;
+use rowlock_scenarios::harness::HarnessError;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::failure;
+use super::harness_error;
 
 /// They all go on when this is dropped.
 #[derive(Debug, Default)]
-pub(super) struct Stopped(Vec<i64>);
+pub(super) struct SuspendedBackends(Vec<i64>);
 
-impl Stopped {
+impl SuspendedBackends {
     /// Stops those of `backends` that run, and lets all others go on.
-    pub(super) fn set(&mut self, backends: &[i64]) -> Result<(), StageError> {
-        self.release(|backend| !backends.contains(&backend));
+    pub(super) fn set(&mut self, backends: &[i64]) -> Result<(), HarnessError> {
+        self.resume(|backend| !backends.contains(&backend));
         for backend in backends {
-            if !self.has(*backend) {
+            if !self.contains(*backend) {
                 signal(*backend, Signal::STOP).map_err(|error| {
-                    failure(format!("backend {backend} cannot be held back: {error}"))
+                    harness_error(format!("backend {backend} cannot be held back: {error}"))
                 })?;
                 self.0.push(*backend);
             }
@@ -29,14 +29,14 @@ impl Stopped {
     }
 
     /// Lets some go on.
-    pub(super) fn release(&mut self, which: impl Fn(i64) -> bool) {
+    pub(super) fn resume(&mut self, predicate: impl Fn(i64) -> bool) {
         self.0.retain(|backend| {
-            let goes_on = which(*backend);
-            if goes_on {
+            let should_resume = predicate(*backend);
+            if should_resume {
                 // It may have ended.
                 let _ = signal(*backend, Signal::CONT);
             }
-            !goes_on
+            !should_resume
         });
     }
 
@@ -46,14 +46,14 @@ impl Stopped {
     }
 
     /// Whether a backend is held back.
-    pub(super) fn has(&self, backend: i64) -> bool {
+    pub(super) fn contains(&self, backend: i64) -> bool {
         self.0.contains(&backend)
     }
 }
 
-impl Drop for Stopped {
+impl Drop for SuspendedBackends {
     fn drop(&mut self) {
-        self.release(|_| true);
+        self.resume(|_| true);
     }
 }
 

@@ -4,7 +4,7 @@ use rowlock_model::Value;
 use rowlock_model::value::civil;
 use rust_decimal::Decimal;
 
-use super::packet::{Described, Reader};
+use super::packet::{ColumnDefinition, Reader};
 use crate::iso;
 
 /// How a value was sent.
@@ -15,7 +15,7 @@ pub(super) enum Format {
 }
 
 /// Decodes a value of the text protocol. A form that is not understood comes as text.
-pub(super) fn from_text(column: &Described, bytes: &[u8]) -> Value {
+pub(super) fn from_text(column: &ColumnDefinition, bytes: &[u8]) -> Value {
     let text = String::from_utf8_lossy(bytes);
     let known = match column.kind {
         1 | 2 | 3 | 8 | 9 | 13 => match text.parse() {
@@ -31,7 +31,7 @@ pub(super) fn from_text(column: &Described, bytes: &[u8]) -> Value {
         7 | 12 => iso::timestamp(&text).map(Value::Timestamp),
         _ => None,
     };
-    known.unwrap_or_else(|| other(column, bytes))
+    known.unwrap_or_else(|| string_or_bits(column, bytes))
 }
 
 fn decimal(text: &str) -> Option<Value> {
@@ -39,7 +39,7 @@ fn decimal(text: &str) -> Option<Value> {
 }
 
 /// Texts, bytes, and bit fields.
-fn other(column: &Described, bytes: &[u8]) -> Value {
+fn string_or_bits(column: &ColumnDefinition, bytes: &[u8]) -> Value {
     match column.kind {
         16 if bytes.len() <= 8 => {
             let bits = bytes.iter().fold(0u64, |n, b| n << 8 | u64::from(*b));
@@ -52,7 +52,7 @@ fn other(column: &Described, bytes: &[u8]) -> Value {
 }
 
 /// Decodes a value of the binary protocol, and leaves the reader behind it.
-pub(super) fn from_binary(column: &Described, reader: &mut Reader<'_>) -> Value {
+pub(super) fn from_binary(column: &ColumnDefinition, reader: &mut Reader<'_>) -> Value {
     match column.kind {
         1 => integer(column, reader, 1),
         2 | 13 => integer(column, reader, 2),
@@ -74,7 +74,7 @@ pub(super) fn from_binary(column: &Described, reader: &mut Reader<'_>) -> Value 
     }
 }
 
-fn integer(column: &Described, reader: &mut Reader<'_>, width: usize) -> Value {
+fn integer(column: &ColumnDefinition, reader: &mut Reader<'_>, width: usize) -> Value {
     let bits = reader.uint(width);
     let unused = 64 - 8 * width as u32;
     if column.is_unsigned() {

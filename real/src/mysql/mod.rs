@@ -12,7 +12,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use rowlock_model::{
-    Batch, DbError, Dialect, ErrorClass, Isolation, Reply, TransactionStatus, Value,
+    BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, TransactionStatus, Value,
 };
 use rowlock_scenarios::sql_text;
 use sqlx::mysql::{MySqlArguments, MySqlConnectOptions, MySqlConnection, MySqlSslMode};
@@ -20,11 +20,11 @@ use sqlx::{Arguments, AssertSqlSafe, ConnectOptions, Connection, Executor};
 
 use crate::directory::PrivateDirectory;
 use crate::error::{self, UrlError};
-use crate::session::{Link, in_time, show_target};
-use crate::statement::tag_of;
+use crate::session::{DriverConnection, debug_target, with_connect_timeout};
+use crate::statement::command_tag;
 use crate::tap::{Endpoint, Tap};
 use decode::Format;
-use packet::{Greeting, Packet, Splitter};
+use packet::{Handshake, Packet, Splitter};
 
 /// Where and as whom to connect.
 #[derive(Clone)]
@@ -37,7 +37,7 @@ pub struct MySqlTarget {
 
 impl std::fmt::Debug for MySqlTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        show_target(
+        debug_target(
             f,
             "MySqlTarget",
             &self.endpoint,
@@ -118,33 +118,33 @@ impl MySqlTarget {
     }
 
     /// Opens a connection.
-    pub(crate) async fn connect(&self) -> Result<MySqlLink, DbError> {
-        in_time(MySqlLink::open(self)).await
+    pub(crate) async fn connect(&self) -> Result<MySqlConn, DbError> {
+        with_connect_timeout(MySqlConn::open(self)).await
     }
 }
 
 /// One connection: sqlx, and the record of what the server sends.
 #[derive(Debug)]
-pub(crate) struct MySqlLink {
+pub(crate) struct MySqlConn {
     connection: MySqlConnection,
     tap: Arc<Tap<Packet>>,
-    greeting: Greeting,
+    handshake: Handshake,
     dialect: Dialect,
     status: TransactionStatus,
     broken: bool,
 }
 
-impl MySqlLink {
-    async fn open(target: &MySqlTarget) -> Result<MySqlLink, DbError> {
-        let directory = PrivateDirectory::create("tap").map_err(error::of_io)?;
+impl MySqlConn {
+    async fn open(target: &MySqlTarget) -> Result<MySqlConn, DbError> {
+        let directory = PrivateDirectory::create("tap").map_err(error::from_io)?;
         let socket = directory.path().join("s");
-        let greet = match target.found_rows {
+        let patch_handshake = match target.found_rows {
             true => |_: &mut [u8]| {},
-            false => packet::count_changed_rows,
+            false => packet::clear_found_rows_flag,
         };
-        let tap = Tap::open::<Splitter>(&target.endpoint, &socket, greet)
+        let tap = Tap::open::<Splitter>(&target.endpoint, &socket, patch_handshake)
             .await
-            .map_err(error::of_io)?;
+            .map_err(error::from_io)?;
         let options = target
             .options
             .clone()
@@ -155,19 +155,19 @@ impl MySqlLink {
         let connection = match connected {
             Ok(connection) => connection,
             Err(failure) => {
-                return Err(last_error(&packets).unwrap_or_else(|| error::of_sqlx(&failure)));
+                return Err(last_error(&packets).unwrap_or_else(|| error::from_sqlx(&failure)));
             }
         };
-        let greeting = packets.first().map(|p| packet::greeting(&p.body));
-        let greeting = greeting.unwrap_or_default();
-        let dialect = match greeting.version.contains("MariaDB") {
+        let handshake = packets.first().map(|p| packet::parse_handshake(&p.body));
+        let handshake = handshake.unwrap_or_default();
+        let dialect = match handshake.version.contains("MariaDB") {
             true => Dialect::MariaDb,
             false => Dialect::MySql,
         };
-        let mut link = MySqlLink {
+        let mut link = MySqlConn {
             connection,
             tap,
-            greeting,
+            handshake,
             dialect,
             status: TransactionStatus::Idle,
             broken: false,
@@ -175,19 +175,19 @@ impl MySqlLink {
         if let Some(isolation) = target.isolation {
             let level = isolation.name();
             let sql = format!("SET SESSION TRANSACTION ISOLATION LEVEL {level}");
-            link.exec(&sql, &[]).await?;
+            link.execute(&sql, &[]).await?;
         }
         Ok(link)
     }
 
     /// The number of the connection, for `KILL`.
     pub(crate) fn connection_id(&self) -> u32 {
-        self.greeting.connection_id
+        self.handshake.connection_id
     }
 
     /// `MariaDB 10.11.14`.
     pub(crate) fn version(&self) -> String {
-        let number = self.greeting.version.split('-').next().unwrap_or("");
+        let number = self.handshake.version.split('-').next().unwrap_or("");
         match self.dialect {
             Dialect::MariaDb => format!("MariaDB {number}"),
             _ => format!("MySQL {number}"),
@@ -200,8 +200,8 @@ impl MySqlLink {
         sql: &str,
         args: Option<MySqlArguments>,
     ) -> Result<Vec<Packet>, DbError> {
-        if self.broken || self.tap.ended() {
-            return Err(self.lost());
+        if self.broken || self.tap.is_closed() {
+            return Err(self.connection_lost_error());
         }
         // Left over from what sqlx did by itself. A reason for the end of the session would have
         // ended it.
@@ -227,23 +227,28 @@ impl MySqlLink {
             }
             Err(_) => {
                 self.broken = true;
-                Err(self.lost())
+                Err(self.connection_lost_error())
             }
         }
     }
 
     /// Why the connection is gone: what the server said last, if it said anything.
-    fn lost(&self) -> DbError {
+    fn connection_lost_error(&self) -> DbError {
         let mut error = last_error(&self.tap.messages())
             .unwrap_or_else(|| DbError::connection_lost("Lost connection to server during query"));
         error.class = ErrorClass::ConnectionLost;
         error
     }
 
-    fn batch_of(&mut self, packets: &[Packet], format: Format, tags: &[Arc<str>]) -> Batch {
+    fn decode_batch(
+        &mut self,
+        packets: &[Packet],
+        format: Format,
+        tags: &[Arc<str>],
+    ) -> BatchResult {
         let batch = packet::batch(
-            packet::last_answer(packets),
-            self.greeting.deprecate_eof,
+            packet::last_response(packets),
+            self.handshake.deprecate_eof,
             format,
             tags,
             self.status,
@@ -287,12 +292,12 @@ fn bind(arguments: &mut MySqlArguments, value: &Value) -> Result<(), DbError> {
     added.map_err(|cause| DbError::new(ErrorClass::Invalid, "1210", cause.to_string()))
 }
 
-impl Link for MySqlLink {
+impl DriverConnection for MySqlConn {
     fn dialect(&self) -> Dialect {
         self.dialect
     }
 
-    async fn exec(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         // As on PostgreSQL: the server refuses to prepare more than one statement.
         let is_single = sql_text::statements(sql, self.dialect).len() <= 1;
         let (packets, format) = if args.is_empty() && is_single {
@@ -304,24 +309,24 @@ impl Link for MySqlLink {
             }
             (self.request(sql, Some(arguments)).await?, Format::Binary)
         };
-        let mut batch = self.batch_of(&packets, format, &[tag_of(sql, self.dialect)]);
+        let mut batch = self.decode_batch(&packets, format, &[command_tag(sql, self.dialect)]);
         if let Some(error) = batch.error {
             return Err(error);
         }
         let last = batch.replies.pop().unwrap_or_default();
-        Ok(last.behind(batch.replies))
+        Ok(last.merge_preceding(batch.replies))
     }
 
-    async fn batch(&mut self, sql: &str) -> Result<Batch, DbError> {
+    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         let tags: Vec<Arc<str>> = sql_text::statements(sql, self.dialect)
             .into_iter()
-            .map(|range| tag_of(&sql[range], self.dialect))
+            .map(|range| command_tag(&sql[range], self.dialect))
             .collect();
         if tags.is_empty() {
-            return Ok(Batch::default());
+            return Ok(BatchResult::default());
         }
         let packets = self.request(sql, None).await?;
-        let batch = self.batch_of(&packets, Format::Text, &tags);
+        let batch = self.decode_batch(&packets, Format::Text, &tags);
         match batch.error {
             Some(error) if error.class == ErrorClass::ConnectionLost => Err(error),
             _ => Ok(batch),
@@ -329,12 +334,12 @@ impl Link for MySqlLink {
     }
 
     async fn close(self) -> Result<(), DbError> {
-        if self.tap.ended() {
-            return Err(self.lost());
+        if self.tap.is_closed() {
+            return Err(self.connection_lost_error());
         }
         self.connection
             .close()
             .await
-            .map_err(|failure| error::of_sqlx(&failure))
+            .map_err(|failure| error::from_sqlx(&failure))
     }
 }

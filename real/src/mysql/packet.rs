@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{Batch, Column, DbError, ErrorClass, Reply, Row, TransactionStatus, Value};
+use rowlock_model::{
+    BatchResult, Column, DbError, ErrorClass, QueryResult, Row, TransactionStatus, Value,
+};
 
 use super::decode::{self, Format};
 use crate::tap::Framing;
@@ -16,7 +18,7 @@ pub(crate) struct Packet {
 }
 
 /// Packets of this length are continued in the next one.
-const LONGEST: usize = 0xff_ff_ff;
+const MAX_PAYLOAD_LEN: usize = 0xff_ff_ff;
 
 /// Capability: the end of rows is an OK packet, and nothing ends the list of columns.
 const DEPRECATE_EOF: u32 = 1 << 24;
@@ -29,7 +31,7 @@ const STATUS_MORE_RESULTS: u16 = 0x0008;
 pub(super) struct Splitter {
     pending: Vec<u8>,
     /// The beginning of a packet that is continued.
-    begun: Option<Packet>,
+    partial: Option<Packet>,
 }
 
 impl Framing for Splitter {
@@ -45,18 +47,18 @@ impl Framing for Splitter {
             let length = u32::from_le_bytes([a, b, c, 0]) as usize;
             let body = self.pending.get(4..4 + length)?.to_vec();
             self.pending.drain(..4 + length);
-            let mut packet = match self.begun.take() {
-                Some(begun) => begun,
+            let mut packet = match self.partial.take() {
+                Some(partial) => partial,
                 None => Packet {
                     sequence,
                     body: Vec::new(),
                 },
             };
             packet.body.extend(body);
-            if length < LONGEST {
+            if length < MAX_PAYLOAD_LEN {
                 return Some(packet);
             }
-            self.begun = Some(packet);
+            self.partial = Some(packet);
         }
     }
 }
@@ -104,7 +106,7 @@ impl<'a> Reader<'a> {
 
 /// What a server says of itself before anything else.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Greeting {
+pub(super) struct Handshake {
     /// `8.4.0`, `10.11.14-MariaDB-...`.
     pub(super) version: String,
     /// The number of the connection, for `KILL`.
@@ -114,7 +116,7 @@ pub(super) struct Greeting {
 }
 
 /// Takes `CLIENT_FOUND_ROWS` out of a `HandshakeResponse41`, with its packet header.
-pub(super) fn count_changed_rows(response: &mut [u8]) {
+pub(super) fn clear_found_rows_flag(response: &mut [u8]) {
     const HEADER: usize = 4;
     const CLIENT_FOUND_ROWS: u8 = 2;
     if let Some(capabilities) = response.get_mut(HEADER) {
@@ -123,7 +125,7 @@ pub(super) fn count_changed_rows(response: &mut [u8]) {
 }
 
 /// Reads a `HandshakeV10`.
-pub(super) fn greeting(body: &[u8]) -> Greeting {
+pub(super) fn parse_handshake(body: &[u8]) -> Handshake {
     let mut reader = Reader(body);
     reader.take(1); // protocol version
     let version = String::from_utf8_lossy(reader.until_zero()).into_owned();
@@ -132,7 +134,7 @@ pub(super) fn greeting(body: &[u8]) -> Greeting {
     let low = reader.uint(2) as u32;
     reader.take(3); // character set, status
     let high = reader.uint(2) as u32;
-    Greeting {
+    Handshake {
         // MariaDB puts a number before its own that old replication clients want to see.
         version: version.trim_start_matches("5.5.5-").to_owned(),
         connection_id,
@@ -142,7 +144,7 @@ pub(super) fn greeting(body: &[u8]) -> Greeting {
 
 /// A column definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Described {
+pub(super) struct ColumnDefinition {
     name: Arc<str>,
     pub(super) kind: u8,
     pub(super) flags: u16,
@@ -155,12 +157,12 @@ const FLAG_UNSIGNED: u16 = 0x20;
 const FLAG_ENUM: u16 = 0x100;
 const FLAG_SET: u16 = 0x800;
 
-impl Described {
+impl ColumnDefinition {
     pub(super) fn is_unsigned(&self) -> bool {
         self.flags & FLAG_UNSIGNED != 0
     }
 
-    fn read(body: &[u8]) -> Described {
+    fn read(body: &[u8]) -> ColumnDefinition {
         let mut reader = Reader(body);
         for _ in 0..4 {
             reader.bytes(); // catalogue, schema, table, original table
@@ -170,7 +172,7 @@ impl Described {
         reader.length(); // of what follows
         let charset = reader.uint(2);
         let length = reader.uint(4) as u32;
-        Described {
+        ColumnDefinition {
             name,
             kind: reader.uint(1) as u8,
             flags: reader.uint(2) as u16,
@@ -235,15 +237,15 @@ pub(super) fn error(body: &[u8]) -> DbError {
         sqlstate = String::from_utf8_lossy(reader.take(5)).into_owned();
     }
     DbError::new(
-        ErrorClass::of_errno(number, &sqlstate),
+        ErrorClass::from_errno(number, &sqlstate),
         &number.to_string(),
         String::from_utf8_lossy(reader.0).into_owned(),
     )
-    .with_state(&sqlstate)
+    .with_sqlstate(&sqlstate)
 }
 
 /// The packets of the last answer: numbers begin with 1 again for each request.
-pub(super) fn last_answer(packets: &[Packet]) -> &[Packet] {
+pub(super) fn last_response(packets: &[Packet]) -> &[Packet] {
     // In a long answer they go round, by way of 0.
     let begins = |at: &usize| packets[*at].sequence == 1 && packets[at - 1].sequence != 0;
     let start = (1..packets.len()).rfind(begins);
@@ -257,10 +259,10 @@ pub(super) fn batch(
     format: Format,
     tags: &[Arc<str>],
     before: TransactionStatus,
-) -> Batch {
-    let mut batch = Batch {
+) -> BatchResult {
+    let mut batch = BatchResult {
         status: before,
-        ..Batch::default()
+        ..BatchResult::default()
     };
     let mut packets = packets.iter().map(|p| p.body.as_slice());
     let mut tags = tags.iter().peekable();
@@ -269,9 +271,9 @@ pub(super) fn batch(
         let inside = tags.peek().is_some_and(|tag| ***tag == *"CALL")
             && !matches!(first.first(), Some(0x00 | 0xff) | None);
         let tag = if inside { None } else { tags.next() };
-        let mut reply = Reply {
+        let mut reply = QueryResult {
             tag: tag.cloned().unwrap_or_default(),
-            ..Reply::default()
+            ..QueryResult::default()
         };
         let status = match first.first() {
             Some(0x00) => {
@@ -327,10 +329,10 @@ fn rows<'a>(
     first: &[u8],
     deprecate_eof: bool,
     format: Format,
-    reply: &mut Reply,
+    reply: &mut QueryResult,
 ) -> Result<u16, DbError> {
     let count = Reader(first).length();
-    let columns: Vec<Described> = packets.take(count).map(Described::read).collect();
+    let columns: Vec<ColumnDefinition> = packets.take(count).map(ColumnDefinition::read).collect();
     if !deprecate_eof {
         packets.next();
     }
@@ -346,7 +348,7 @@ fn rows<'a>(
     for body in packets {
         match body.first() {
             Some(0xff) => return Err(error(body)),
-            Some(0xfe) if deprecate_eof && body.len() < LONGEST => {
+            Some(0xfe) if deprecate_eof && body.len() < MAX_PAYLOAD_LEN => {
                 status = ok(body).1;
                 break;
             }
@@ -361,7 +363,7 @@ fn rows<'a>(
     Ok(status)
 }
 
-fn row(body: &[u8], columns: &[Described], format: Format) -> Row {
+fn row(body: &[u8], columns: &[ColumnDefinition], format: Format) -> Row {
     let mut reader = Reader(body);
     match format {
         Format::Text => columns
@@ -398,7 +400,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packets_are_cut_at_any_boundary() {
+    fn packets_split_at_any_boundary() {
         let stream = [b"\x02\0\0\x01ab".as_slice(), b"\x01\0\0\x02c"].concat();
         for cut in 0..stream.len() {
             let mut splitter = Splitter::default();
@@ -412,13 +414,13 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_goes_on_where_its_numbers_go_round() {
+    fn response_continues_across_sequence_wraparound() {
         let packet = |number: u32| Packet {
             sequence: number as u8,
             body: Vec::new(),
         };
         let packets: Vec<_> = (1..=3).chain(1..=600).map(packet).collect();
-        assert_eq!(last_answer(&packets).len(), 600);
+        assert_eq!(last_response(&packets).len(), 600);
     }
 
     #[test]

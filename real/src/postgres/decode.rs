@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rowlock_model::Value;
 use rust_decimal::Decimal;
 
-use super::types::{TypeNames, item_of};
+use super::types::{TypeNames, element_type};
 use crate::iso;
 
 /// How a value was sent.
@@ -44,11 +44,11 @@ fn is_text_in_binary(oid: u32, types: &TypeNames) -> bool {
     matches!(
         oid,
         18 | 19 | 25 | 114 | 142 | 194 | 705 | 1042 | 1043 | 2278
-    ) || types.user(oid).is_some_and(|t| t.is_enum)
+    ) || types.user_type(oid).is_some_and(|t| t.is_enum)
 }
 
 fn from_text(oid: u32, text: &str, types: &TypeNames) -> Option<Value> {
-    if let Some(item) = item_of(oid).or_else(|| types.user(oid)?.item) {
+    if let Some(item) = element_type(oid).or_else(|| types.user_type(oid)?.element) {
         return array_from_text(item, text, types);
     }
     match oid {
@@ -68,17 +68,17 @@ fn from_text(oid: u32, text: &str, types: &TypeNames) -> Option<Value> {
 }
 
 fn from_binary(oid: u32, bytes: &[u8], types: &TypeNames) -> Option<Value> {
-    if item_of(oid).is_some() || types.user(oid).is_some_and(|t| t.item.is_some()) {
+    if element_type(oid).is_some() || types.user_type(oid).is_some_and(|t| t.element.is_some()) {
         return array_from_binary(bytes, types);
     }
     match oid {
         16 => Some(Value::Bool(bytes.first()? != &0)),
         17 => Some(Value::Bytes(bytes.into())),
-        20 | 5069 => i64_of(bytes).map(Value::Int),
+        20 | 5069 => read_i64(bytes).map(Value::Int),
         21 => Some(Value::Int(
             i16::from_be_bytes(bytes.try_into().ok()?).into(),
         )),
-        23 => i32_of(bytes).map(|i| Value::Int(i.into())),
+        23 => read_i32(bytes).map(|i| Value::Int(i.into())),
         24 | 26 | 28 | 29 | 2205 | 2206 => Some(Value::Int(
             u32::from_be_bytes(bytes.try_into().ok()?).into(),
         )),
@@ -91,22 +91,22 @@ fn from_binary(oid: u32, bytes: &[u8], types: &TypeNames) -> Option<Value> {
             f32::from_be_bytes(bytes.try_into().ok()?).into(),
         )),
         701 => Some(Value::Float(f64::from_be_bytes(bytes.try_into().ok()?))),
-        1082 => Some(Value::Date(match i32_of(bytes)? {
+        1082 => Some(Value::Date(match read_i32(bytes)? {
             infinite @ (i32::MAX | i32::MIN) => infinite,
             days => days.checked_add(EPOCH_DAYS)?,
         })),
-        1083 => i64_of(bytes).map(Value::Time),
-        1114 => Some(Value::Timestamp(since_1970(i64_of(bytes)?)?)),
-        1184 => Some(Value::TimestampTz(since_1970(i64_of(bytes)?)?)),
+        1083 => read_i64(bytes).map(Value::Time),
+        1114 => Some(Value::Timestamp(to_unix_epoch(read_i64(bytes)?)?)),
+        1184 => Some(Value::TimestampTz(to_unix_epoch(read_i64(bytes)?)?)),
         1186 => Some(Value::Interval {
-            micros: i64_of(bytes.get(..8)?)?,
-            days: i32_of(bytes.get(8..12)?)?,
-            months: i32_of(bytes.get(12..)?)?,
+            micros: read_i64(bytes.get(..8)?)?,
+            days: read_i32(bytes.get(8..12)?)?,
+            months: read_i32(bytes.get(12..)?)?,
         }),
         1700 => decimal(&numeric_text(bytes)?),
         2950 => uuid(bytes).map(Value::text),
         3220 => {
-            let lsn = i64_of(bytes)? as u64;
+            let lsn = read_i64(bytes)? as u64;
             Some(Value::text(format!("{:X}/{:X}", lsn >> 32, lsn as u32)))
         }
         // A version byte goes before the text.
@@ -116,18 +116,18 @@ fn from_binary(oid: u32, bytes: &[u8], types: &TypeNames) -> Option<Value> {
 }
 
 /// Moves the epoch; the values of `infinity` and `-infinity` stay at the ends of the range.
-fn since_1970(micros: i64) -> Option<i64> {
+fn to_unix_epoch(micros: i64) -> Option<i64> {
     match micros {
         i64::MAX | i64::MIN => Some(micros),
         micros => micros.checked_add(EPOCH_MICROS),
     }
 }
 
-fn i64_of(bytes: &[u8]) -> Option<i64> {
+fn read_i64(bytes: &[u8]) -> Option<i64> {
     Some(i64::from_be_bytes(bytes.try_into().ok()?))
 }
 
-fn i32_of(bytes: &[u8]) -> Option<i32> {
+fn read_i32(bytes: &[u8]) -> Option<i32> {
     Some(i32::from_be_bytes(bytes.try_into().ok()?))
 }
 
@@ -277,18 +277,18 @@ fn array_items(item: u32, rest: &mut &str, types: &TypeNames) -> Option<Value> {
 
 /// `array_send`: dimensions, null flag, type of items, (length, lower bound) each, items.
 fn array_from_binary(bytes: &[u8], types: &TypeNames) -> Option<Value> {
-    let dimensions = i32_of(bytes.get(..4)?)?;
-    let item = i32_of(bytes.get(8..12)?)? as u32;
+    let dimensions = read_i32(bytes.get(..4)?)?;
+    let item = read_i32(bytes.get(8..12)?)? as u32;
     if dimensions == 0 {
         return Some(Value::Array([].into()));
     }
-    if dimensions != 1 || i32_of(bytes.get(16..20)?)? != 1 {
+    if dimensions != 1 || read_i32(bytes.get(16..20)?)? != 1 {
         return None;
     }
     let mut rest = bytes.get(20..)?;
     let mut items: Vec<Value> = Vec::new();
-    for _ in 0..i32_of(bytes.get(12..16)?)? {
-        let length = i32_of(rest.get(..4)?)?;
+    for _ in 0..read_i32(bytes.get(12..16)?)? {
+        let length = read_i32(rest.get(..4)?)?;
         rest = &rest[4..];
         items.push(match usize::try_from(length) {
             Err(_) => Value::Null,
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_keep_their_scale_and_oversized_ones_their_text() {
+    fn numerics_keep_scale_or_fall_back_to_text() {
         assert_eq!(text(1700, "1.10"), "1.10");
         assert_eq!(text(1700, "NaN"), "NaN");
         let long = "1".repeat(40);

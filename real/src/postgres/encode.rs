@@ -12,7 +12,7 @@ use sqlx::postgres::types::Oid;
 use sqlx::postgres::{PgArgumentBuffer, PgTypeInfo, Postgres};
 
 use super::decode::{EPOCH_DAYS, EPOCH_MICROS};
-use super::types::array_of;
+use super::types::array_type;
 
 /// A value as an argument.
 pub(super) struct Argument<'a>(pub(super) &'a Value);
@@ -33,7 +33,7 @@ pub(super) fn oid(value: &Value) -> u32 {
         Value::TimestampTz(_) => 1184,
         Value::Interval { .. } => 1186,
         // An array without a typed item is an array of text.
-        Value::Array(items) => array_of(item_oid(items)).unwrap_or(1009),
+        Value::Array(items) => array_type(item_oid(items)).unwrap_or(1009),
     }
 }
 
@@ -101,7 +101,7 @@ fn array(items: &[Value], out: &mut Vec<u8>) -> Result<(), BoxDynError> {
     if items.iter().any(|v| !v.is_null() && oid(v) != item) {
         return Err("the items of an array argument must have one type".into());
     }
-    if array_of(item).is_none() {
+    if array_type(item).is_none() {
         return Err("arrays of arrays are not supported as arguments".into());
     }
     out.extend(i32::from(!items.is_empty()).to_be_bytes());

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use rowlock_model::{Batch, DbError, Notice, Reply, Row, TransactionStatus, Value};
+use rowlock_model::{BatchResult, DbError, Notice, QueryResult, Row, TransactionStatus, Value};
 
 use super::decode::{self, Format};
 use super::types::TypeNames;
@@ -104,7 +104,7 @@ impl<'a> Reader<'a> {
 
 /// A column as the server describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Described {
+pub(super) struct FieldDescription {
     pub(super) name: String,
     pub(super) oid: u32,
 }
@@ -129,7 +129,7 @@ pub(super) fn status(body: &[u8]) -> TransactionStatus {
     }
 }
 
-pub(super) fn row_description(body: &[u8]) -> Vec<Described> {
+pub(super) fn row_description(body: &[u8]) -> Vec<FieldDescription> {
     let mut reader = Reader(body);
     (0..reader.u16())
         .map(|_| {
@@ -137,12 +137,12 @@ pub(super) fn row_description(body: &[u8]) -> Vec<Described> {
             reader.take(6); // table and attribute number
             let oid = reader.u32();
             reader.take(8); // size, modifier, format
-            Described { name, oid }
+            FieldDescription { name, oid }
         })
         .collect()
 }
 
-fn data_row(body: &[u8], columns: &[Described], format: Format, types: &TypeNames) -> Row {
+fn data_row(body: &[u8], columns: &[FieldDescription], format: Format, types: &TypeNames) -> Row {
     let mut reader = Reader(body);
     (0..usize::from(reader.u16()))
         .map(|i| {
@@ -230,7 +230,7 @@ fn notice(body: &[u8]) -> Notice {
 
 /// A `NotificationResponse`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Notified {
+pub(crate) struct NotificationResponse {
     /// The process that sent it.
     pub(crate) pid: i32,
     pub(crate) channel: String,
@@ -239,7 +239,7 @@ pub(crate) struct Notified {
 
 /// A message as a client sees it that shows everything as text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Raw {
+pub(crate) enum TextMessage {
     /// The names of the columns.
     Columns(Vec<String>),
     /// The values of a row; `None` is `NULL`.
@@ -251,7 +251,7 @@ pub(crate) enum Raw {
     /// A notice or warning.
     Notice(Notice),
     /// A notification.
-    Notified(Notified),
+    Notification(NotificationResponse),
     /// The whole request is answered.
     Ready,
     /// Anything else.
@@ -260,14 +260,14 @@ pub(crate) enum Raw {
 
 impl Message {
     /// The message as text; values are taken as they are.
-    pub(crate) fn raw(&self) -> Raw {
+    pub(crate) fn to_text(&self) -> TextMessage {
         let mut reader = Reader(&self.body);
         match self.kind {
             ROW_DESCRIPTION => {
                 let columns = row_description(&self.body);
-                Raw::Columns(columns.into_iter().map(|c| c.name).collect())
+                TextMessage::Columns(columns.into_iter().map(|c| c.name).collect())
             }
-            DATA_ROW => Raw::Row(
+            DATA_ROW => TextMessage::Row(
                 (0..reader.u16())
                     .map(|_| {
                         let length = usize::try_from(reader.u32() as i32).ok()?;
@@ -275,30 +275,35 @@ impl Message {
                     })
                     .collect(),
             ),
-            COMMAND_COMPLETE => Raw::Complete,
+            COMMAND_COMPLETE => TextMessage::Complete,
             ERROR => {
                 let notice = notice(&self.body);
-                Raw::Error {
+                TextMessage::Error {
                     severity: notice.severity.to_string(),
                     message: notice.message.to_string(),
                 }
             }
-            NOTICE => Raw::Notice(notice(&self.body)),
-            NOTIFICATION => Raw::Notified(Notified {
+            NOTICE => TextMessage::Notice(notice(&self.body)),
+            NOTIFICATION => TextMessage::Notification(NotificationResponse {
                 pid: reader.u32() as i32,
                 channel: reader.text().to_owned(),
                 payload: reader.text().to_owned(),
             }),
-            READY_FOR_QUERY => Raw::Ready,
-            _ => Raw::Other,
+            READY_FOR_QUERY => TextMessage::Ready,
+            _ => TextMessage::Other,
         }
     }
 }
 
 /// Everything that a script answered, from the messages that came.
-pub(super) fn batch(messages: &[Message], sql: &str, format: Format, types: &TypeNames) -> Batch {
-    let mut batch = Batch::default();
-    let mut columns: Vec<Described> = Vec::new();
+pub(super) fn batch(
+    messages: &[Message],
+    sql: &str,
+    format: Format,
+    types: &TypeNames,
+) -> BatchResult {
+    let mut batch = BatchResult::default();
+    let mut columns: Vec<FieldDescription> = Vec::new();
     let mut rows: Vec<Row> = Vec::new();
     let mut notices: Vec<Notice> = Vec::new();
     for Message { kind, body } in messages {
@@ -308,7 +313,7 @@ pub(super) fn batch(messages: &[Message], sql: &str, format: Format, types: &Typ
             NOTICE => notices.push(notice(body)),
             COMMAND_COMPLETE => {
                 let (tag, affected) = command_tag(body);
-                batch.replies.push(Reply {
+                batch.replies.push(QueryResult {
                     columns: columns.drain(..).map(|c| types.column(c)).collect(),
                     rows: std::mem::take(&mut rows).into(),
                     affected,
@@ -329,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_cut_at_any_boundary() {
+    fn messages_split_at_any_boundary() {
         let stream = [b"Z\0\0\0\x05I".as_slice(), b"C\0\0\0\x0bINSERT\0"].concat();
         for cut in 0..stream.len() {
             let mut splitter = Splitter::default();
@@ -344,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_lose_their_numbers() {
+    fn command_tags_are_split_from_counts() {
         assert_eq!(command_tag(b"INSERT 0 3\0"), ("INSERT".into(), 3));
         assert_eq!(command_tag(b"SELECT 2\0"), ("SELECT".into(), 2));
         assert_eq!(command_tag(b"CREATE TABLE\0"), ("CREATE TABLE".into(), 0));

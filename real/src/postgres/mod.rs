@@ -10,19 +10,19 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::{Batch, DbError, Dialect, ErrorClass, Isolation, Reply, Value};
+use rowlock_model::{BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Value};
 use rowlock_scenarios::sql_text;
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgConnection, PgSslMode};
 use sqlx::{Arguments, AssertSqlSafe, ConnectOptions, Connection, Executor, Row};
 
 use crate::directory::PrivateDirectory;
 use crate::error::{self, UrlError};
-use crate::session::{Link, in_time, show_target};
+use crate::session::{DriverConnection, debug_target, with_connect_timeout};
 use crate::tap::{Endpoint, Tap};
 use decode::Format;
 use encode::Argument;
 use message::{Message, Splitter};
-use prepared::Prepared;
+use prepared::StatementCache;
 use types::{TypeNames, UserType};
 
 /// The name of a PostgreSQL socket with this port.
@@ -39,7 +39,7 @@ pub struct PostgresTarget {
 
 impl std::fmt::Debug for PostgresTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        show_target(
+        debug_target(
             f,
             "PostgresTarget",
             &self.endpoint,
@@ -134,14 +134,14 @@ impl PostgresTarget {
     }
 
     /// Opens a connection.
-    pub(crate) async fn connect(&self) -> Result<PostgresLink, DbError> {
-        in_time(PostgresLink::open(self)).await
+    pub(crate) async fn connect(&self) -> Result<PostgresConn, DbError> {
+        with_connect_timeout(PostgresConn::open(self)).await
     }
 }
 
 /// One connection: sqlx, and the record of what the server sends.
 #[derive(Debug)]
-pub(crate) struct PostgresLink {
+pub(crate) struct PostgresConn {
     connection: PgConnection,
     tap: Arc<Tap<Message>>,
     target: PostgresTarget,
@@ -149,16 +149,16 @@ pub(crate) struct PostgresLink {
     version: String,
     broken: bool,
     /// Statements that stay prepared; `None`: each is prepared anew and forgotten.
-    prepared: Option<Prepared>,
+    prepared: Option<StatementCache>,
 }
 
-impl PostgresLink {
-    async fn open(target: &PostgresTarget) -> Result<PostgresLink, DbError> {
-        let directory = PrivateDirectory::create("tap").map_err(error::of_io)?;
+impl PostgresConn {
+    async fn open(target: &PostgresTarget) -> Result<PostgresConn, DbError> {
+        let directory = PrivateDirectory::create("tap").map_err(error::from_io)?;
         let socket = directory.path().join(SOCKET_NAME);
         let tap = Tap::open::<Splitter>(&target.endpoint, &socket, |_| {})
             .await
-            .map_err(error::of_io)?;
+            .map_err(error::from_io)?;
         let options = target
             .options
             .clone()
@@ -169,7 +169,7 @@ impl PostgresLink {
             Ok(connection) => connection,
             Err(failure) => {
                 return Err(
-                    server_error(&tap.messages(), "").unwrap_or_else(|| error::of_sqlx(&failure))
+                    server_error(&tap.messages(), "").unwrap_or_else(|| error::from_sqlx(&failure))
                 );
             }
         };
@@ -183,7 +183,7 @@ impl PostgresLink {
             .map(|m| message::parameter(&m.body))
             .find(|(name, _)| name == "server_version")
             .map_or_else(String::new, |(_, version)| version);
-        Ok(PostgresLink {
+        Ok(PostgresConn {
             connection,
             tap,
             target: target.clone(),
@@ -196,8 +196,8 @@ impl PostgresLink {
 
     /// From now on a text is prepared once: parsed once, and planned once where the server finds that one
     /// plan serves all arguments. For services. A replay has every statement planned for its arguments.
-    pub(crate) fn keep_prepared(mut self) -> PostgresLink {
-        self.prepared = Some(Prepared::default());
+    pub(crate) fn with_statement_cache(mut self) -> PostgresConn {
+        self.prepared = Some(StatementCache::default());
         self
     }
 
@@ -213,8 +213,8 @@ impl PostgresLink {
     }
 
     /// The same connection, whose answers are read from its record.
-    pub(crate) fn into_raw(mut self) -> RawLink {
-        let (texts, mut queue) = tokio::sync::mpsc::unbounded_channel::<String>();
+    pub(crate) fn into_raw(mut self) -> RawConn {
+        let (queries, mut queue) = tokio::sync::mpsc::unbounded_channel::<String>();
         // What the connection was opened and prepared with is of no interest.
         self.tap.take();
         let (tap, pid) = (Arc::clone(&self.tap), self.pid);
@@ -228,7 +228,7 @@ impl PostgresLink {
             }
             let _ = self.connection.close().await;
         });
-        RawLink { texts, tap, pid }
+        RawConn { queries, tap, pid }
     }
 
     /// Sends one request and gives everything that the server answered, up to its readiness.
@@ -240,9 +240,9 @@ impl PostgresLink {
         sql: &str,
         args: Option<PgArguments>,
     ) -> Result<Vec<Message>, DbError> {
-        self.tap.forget_through(Message::is_ready);
-        if self.broken || self.tap.ended() {
-            return Err(self.lost(sql));
+        self.tap.discard_through(Message::is_ready);
+        if self.broken || self.tap.is_closed() {
+            return Err(self.connection_lost_error(sql));
         }
         let text = AssertSqlSafe(sql.to_owned());
         let is_extended = args.is_some();
@@ -258,7 +258,7 @@ impl PostgresLink {
         if let Err(failure) = &result {
             if self.tap.has(Message::is_error) {
                 // sqlx returns at the error; readiness, and with it the status, comes after it.
-                self.tap.settled(Message::is_ready).await;
+                self.tap.wait_for_response(Message::is_ready).await;
             } else if let sqlx::Error::Encode(cause) = failure {
                 return Err(DbError::new(
                     ErrorClass::Invalid,
@@ -268,30 +268,30 @@ impl PostgresLink {
             } else {
                 // Out of step with the server (COPY, for one): never used again.
                 self.broken = true;
-                if !self.tap.ended() && matches!(failure, sqlx::Error::Protocol(_)) {
+                if !self.tap.is_closed() && matches!(failure, sqlx::Error::Protocol(_)) {
                     return Err(DbError::postgres(
                         "08P01",
                         "COPY to or from the client is not supported; the session is closed",
                     ));
                 }
-                return Err(self.lost(sql));
+                return Err(self.connection_lost_error(sql));
             }
         }
         let messages = self.tap.messages();
         if !messages.last().is_some_and(Message::is_ready) {
             self.broken = true;
-            return Err(self.lost(sql));
+            return Err(self.connection_lost_error(sql));
         }
         if is_extended && self.prepared.is_none() {
-            self.forget_prepared().await;
+            self.clear_statement_cache().await;
         }
-        self.learn_types(&messages).await;
+        self.resolve_unknown_types(&messages).await;
         Ok(messages)
     }
 
-    async fn forget_prepared(&mut self) {
+    async fn clear_statement_cache(&mut self) {
         if let Some(prepared) = &mut self.prepared {
-            *prepared = Prepared::default();
+            *prepared = StatementCache::default();
         }
         // A failure is the connection's, and the next request reports it.
         let _ = self.connection.clear_cached_statements().await;
@@ -304,8 +304,12 @@ impl PostgresLink {
         args: &[Value],
     ) -> Result<Vec<Message>, DbError> {
         let types: Vec<u32> = args.iter().map(encode::oid).collect();
-        if self.prepared.as_ref().is_some_and(|p| !p.fits(sql, &types)) {
-            self.forget_prepared().await;
+        if self
+            .prepared
+            .as_ref()
+            .is_some_and(|p| !p.is_compatible(sql, &types))
+        {
+            self.clear_statement_cache().await;
         }
         let mut arguments = PgArguments::default();
         for value in args {
@@ -314,13 +318,13 @@ impl PostgresLink {
         }
         let messages = self.request(sql, Some(arguments)).await?;
         Ok(match &mut self.prepared {
-            Some(prepared) => prepared.complete(sql, types, messages),
-            None => result_of_extended(messages),
+            Some(prepared) => prepared.with_description(sql, types, messages),
+            None => extended_query_response(messages),
         })
     }
 
     /// Why the connection is gone: what the server said last, if it said anything.
-    fn lost(&self, sql: &str) -> DbError {
+    fn connection_lost_error(&self, sql: &str) -> DbError {
         server_error(&self.tap.messages(), sql).unwrap_or_else(|| {
             DbError::connection_lost("server closed the connection unexpectedly")
         })
@@ -328,19 +332,19 @@ impl PostgresLink {
 
     /// Asks for types that are not known by name, over a connection of its own: nothing is ever
     /// sent inside the user's transaction. A type that is not committed yet stays a number.
-    async fn learn_types(&self, messages: &[Message]) {
+    async fn resolve_unknown_types(&self, messages: &[Message]) {
         let missing = messages
             .iter()
             .filter(|m| m.kind == message::ROW_DESCRIPTION)
             .flat_map(|m| message::row_description(&m.body))
-            .any(|column| self.target.types.misses(column.oid));
+            .any(|column| self.target.types.is_unknown(column.oid));
         if missing {
             // Without an answer the columns are named by number; the values come as text.
-            let _ = self.ask_for_types().await;
+            let _ = self.fetch_types().await;
         }
     }
 
-    async fn ask_for_types(&self) -> Result<(), sqlx::Error> {
+    async fn fetch_types(&self) -> Result<(), sqlx::Error> {
         let options = self.target.options.clone().ssl_mode(PgSslMode::Disable);
         let mut connection = PgConnection::connect_with(&options).await?;
         let rows = connection
@@ -358,9 +362,9 @@ impl PostgresLink {
             let user_type = UserType {
                 name: column("typname")?.into(),
                 is_enum: column("typtype")? == "e",
-                item: (item != 0).then_some(item),
+                element: (item != 0).then_some(item),
             };
-            self.target.types.learn(oid, user_type);
+            self.target.types.insert(oid, user_type);
         }
         connection.close().await
     }
@@ -368,17 +372,17 @@ impl PostgresLink {
 
 /// A connection that is given texts, and whose answers are read from the record of its messages.
 #[derive(Debug)]
-pub(crate) struct RawLink {
-    texts: tokio::sync::mpsc::UnboundedSender<String>,
+pub(crate) struct RawConn {
+    queries: tokio::sync::mpsc::UnboundedSender<String>,
     tap: Arc<Tap<Message>>,
     pid: i32,
 }
 
-impl RawLink {
+impl RawConn {
     /// Sends a text as one message of the simple protocol.
     pub(crate) fn send(&self, sql: &str) {
         // If the connection is gone, its record says so.
-        let _ = self.texts.send(sql.to_owned());
+        let _ = self.queries.send(sql.to_owned());
     }
 
     /// The messages that came since the last call.
@@ -393,7 +397,7 @@ impl RawLink {
 
     /// Whether the server has closed the connection.
     pub(crate) fn ended(&self) -> bool {
-        self.tap.ended()
+        self.tap.is_closed()
     }
 
     /// The process id of the backend.
@@ -413,7 +417,7 @@ fn server_error(messages: &[Message], sql: &str) -> Option<DbError> {
 
 /// The messages that answer an extended query: sqlx first has it described, then perhaps looks up
 /// types, then runs it. The description is in the first group, the result in the last one.
-fn result_of_extended(messages: Vec<Message>) -> Vec<Message> {
+fn extended_query_response(messages: Vec<Message>) -> Vec<Message> {
     let mut groups: Vec<Vec<Message>> = vec![Vec::new()];
     for message in messages {
         let ends = message.is_ready();
@@ -437,12 +441,12 @@ fn result_of_extended(messages: Vec<Message>) -> Vec<Message> {
     result
 }
 
-impl Link for PostgresLink {
+impl DriverConnection for PostgresConn {
     fn dialect(&self) -> Dialect {
         Dialect::Postgres
     }
 
-    async fn exec(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         // What looks like several statements goes by the extended protocol, where the server refuses
         // them; the simple protocol would run them all.
         let is_single = sql_text::statements(sql, Dialect::Postgres).len() <= 1;
@@ -450,9 +454,9 @@ impl Link for PostgresLink {
             (self.request(sql, None).await?, Format::Text)
         } else {
             let mut messages = self.request_extended(sql, args).await?;
-            if self.prepared.is_some() && prepared::is_outdated(&messages) {
+            if self.prepared.is_some() && prepared::is_stale(&messages) {
                 // The table has changed since, or somebody has discarded everything.
-                self.forget_prepared().await;
+                self.clear_statement_cache().await;
                 if prepared::is_idle(&messages) {
                     // Nothing was run, and there is no transaction that has failed with it.
                     messages = self.request_extended(sql, args).await?;
@@ -468,7 +472,7 @@ impl Link for PostgresLink {
         Ok(batch.replies.pop().unwrap_or_default())
     }
 
-    async fn batch(&mut self, sql: &str) -> Result<Batch, DbError> {
+    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         let messages = self.request(sql, None).await?;
         let batch = message::batch(&messages, sql, Format::Text, &self.target.types);
         match batch.error {
@@ -478,13 +482,13 @@ impl Link for PostgresLink {
     }
 
     async fn close(self) -> Result<(), DbError> {
-        if self.tap.ended() {
-            self.tap.forget_through(Message::is_ready);
-            return Err(self.lost(""));
+        if self.tap.is_closed() {
+            self.tap.discard_through(Message::is_ready);
+            return Err(self.connection_lost_error(""));
         }
         self.connection
             .close()
             .await
-            .map_err(|failure| error::of_sqlx(&failure))
+            .map_err(|failure| error::from_sqlx(&failure))
     }
 }

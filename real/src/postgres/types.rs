@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use rowlock_model::Column;
 
-use super::message::Described;
+use super::message::FieldDescription;
 
 /// Types of the system catalogue (`pg_type.dat`; these numbers never change).
 const BUILT_IN: &[(u32, &str)] = &[
@@ -90,7 +90,7 @@ const ARRAYS: &[(u32, u32)] = &[
 ];
 
 /// The type of an array's items, if `oid` is an array of the system catalogue.
-pub(super) fn item_of(oid: u32) -> Option<u32> {
+pub(super) fn element_type(oid: u32) -> Option<u32> {
     ARRAYS
         .iter()
         .find(|(array, _)| *array == oid)
@@ -98,7 +98,7 @@ pub(super) fn item_of(oid: u32) -> Option<u32> {
 }
 
 /// The array type that holds items of type `oid`.
-pub(super) fn array_of(oid: u32) -> Option<u32> {
+pub(super) fn array_type(oid: u32) -> Option<u32> {
     ARRAYS
         .iter()
         .find(|(_, item)| *item == oid)
@@ -113,35 +113,35 @@ pub(super) struct UserType {
     /// An enum: its wire form is its label, in both formats.
     pub(super) is_enum: bool,
     /// The type of the items, for an array.
-    pub(super) item: Option<u32>,
+    pub(super) element: Option<u32>,
 }
 
 /// The names of built-in types, and of the user's as they become known. Shared by the sessions of
 /// one database.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TypeNames {
-    user: Arc<Mutex<BTreeMap<u32, UserType>>>,
+    user_type: Arc<Mutex<BTreeMap<u32, UserType>>>,
 }
 
 impl TypeNames {
     /// The name of a type, if it is known. Arrays are named `int4[]`.
     fn name(&self, oid: u32) -> Option<Arc<str>> {
-        if let Some(item) = item_of(oid) {
+        if let Some(item) = element_type(oid) {
             return Some(format!("{}[]", self.name(item)?).into());
         }
         if let Some((_, name)) = BUILT_IN.iter().find(|(known, _)| *known == oid) {
             return Some((*name).into());
         }
-        let user = self.user(oid)?;
-        match user.item {
+        let user = self.user_type(oid)?;
+        match user.element {
             Some(item) => Some(format!("{}[]", self.name(item)?).into()),
             None => Some(user.name),
         }
     }
 
     /// What is known about a type of the user.
-    pub(super) fn user(&self, oid: u32) -> Option<UserType> {
-        self.user
+    pub(super) fn user_type(&self, oid: u32) -> Option<UserType> {
+        self.user_type
             .lock()
             .expect("no panic while locked")
             .get(&oid)
@@ -149,25 +149,25 @@ impl TypeNames {
     }
 
     /// Whether a description names a type that must be asked for first.
-    pub(super) fn misses(&self, oid: u32) -> bool {
+    pub(super) fn is_unknown(&self, oid: u32) -> bool {
         self.name(oid).is_none()
     }
 
     /// Remembers a type of the user.
-    pub(super) fn learn(&self, oid: u32, user_type: UserType) {
-        self.user
+    pub(super) fn insert(&self, oid: u32, user_type: UserType) {
+        self.user_type
             .lock()
             .expect("no panic while locked")
             .insert(oid, user_type);
     }
 
     /// A column of a reply.
-    pub(super) fn column(&self, described: Described) -> Column {
+    pub(super) fn column(&self, field: FieldDescription) -> Column {
         Column {
-            name: described.name.into(),
+            name: field.name.into(),
             type_name: self
-                .name(described.oid)
-                .unwrap_or_else(|| format!("oid {}", described.oid).into()),
+                .name(field.oid)
+                .unwrap_or_else(|| format!("oid {}", field.oid).into()),
         }
     }
 }

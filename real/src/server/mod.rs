@@ -21,10 +21,10 @@ use std::process::{Child, Command, Stdio};
 
 use rowlock_model::Dialect;
 
-use crate::directory::{PrivateDirectory, Unfinished};
+use crate::directory::{CleanupGuard, PrivateDirectory};
 use user::User;
 
-pub use mysql::{Flavour, MySqlServer};
+pub use mysql::{Flavor, MySqlServer};
 pub use pgbouncer::{PgBouncer, pgbouncer_installed};
 pub use postgres::PostgresServer;
 
@@ -86,17 +86,17 @@ pub fn installed() -> Vec<Installed> {
 /// The folders of servers that `./provision` unpacked, in order of their names.
 fn provisioned() -> impl Iterator<Item = PathBuf> {
     let variable = std::env::var_os("ROWLOCK_SERVERS").map(PathBuf::from);
-    let places = match variable {
-        Some(place) => vec![place],
+    let roots = match variable {
+        Some(path) => vec![path],
         None => {
-            let ours = cache_directory().map(|cache| cache.join("servers"));
-            let of_root = PathBuf::from("/var/cache/rowlock/servers");
-            ours.into_iter().chain([of_root]).collect()
+            let user_cache = cache_directory().map(|cache| cache.join("servers"));
+            let system_cache = PathBuf::from("/var/cache/rowlock/servers");
+            user_cache.into_iter().chain([system_cache]).collect()
         }
     };
-    let mut found: Vec<PathBuf> = places
+    let mut found: Vec<PathBuf> = roots
         .iter()
-        .filter_map(|place| std::fs::read_dir(place).ok())
+        .filter_map(|path| std::fs::read_dir(path).ok())
         .flatten()
         .flatten()
         .map(|entry| entry.path())
@@ -108,7 +108,7 @@ fn provisioned() -> impl Iterator<Item = PathBuf> {
 
 /// The top of a tree of tests (`mysql-tests`, `mariadb-tests`) that `./provision` fetched.
 pub fn test_tree(name: &str) -> Option<PathBuf> {
-    let tree = provisioned().find(|place| place.file_name() == Some(OsStr::new(name)))?;
+    let tree = provisioned().find(|path| path.file_name() == Some(OsStr::new(name)))?;
     ["usr/lib/mysql-test", "usr/share/mysql/mysql-test"]
         .iter()
         .map(|top| tree.join(top))
@@ -117,7 +117,7 @@ pub fn test_tree(name: &str) -> Option<PathBuf> {
 
 /// The server's process, under the care of a shell.
 #[derive(Debug)]
-struct Supervised {
+struct SupervisedProcess {
     /// The shell. Dropping its standard input makes it stop the server.
     shell: Child,
     log: PathBuf,
@@ -137,7 +137,7 @@ wait "$server"
 cd / && rm -rf "$directory"
 "#;
 
-impl Supervised {
+impl SupervisedProcess {
     /// Starts `program` as `user`, with `directory` as its own.
     fn start(
         program: &Path,
@@ -145,7 +145,7 @@ impl Supervised {
         signal: &str,
         user: &User,
         directory: PrivateDirectory,
-    ) -> Result<Supervised, ServerError> {
+    ) -> Result<SupervisedProcess, ServerError> {
         let log = directory.path().join("log");
         let mut command = Command::new("/bin/sh");
         command
@@ -164,7 +164,7 @@ impl Supervised {
         let shell = command
             .spawn()
             .map_err(ServerError::system("start a server"))?;
-        Ok(Supervised {
+        Ok(SupervisedProcess {
             shell,
             log,
             directory,
@@ -179,7 +179,7 @@ impl Supervised {
     }
 }
 
-impl Drop for Supervised {
+impl Drop for SupervisedProcess {
     fn drop(&mut self) {
         drop(self.shell.stdin.take());
         let _ = self.shell.wait();
@@ -214,15 +214,15 @@ fn from_template(
 ) -> Result<(), ServerError> {
     // The server's own shell, which removes its directory, is not there yet.
     let directory = data.parent().unwrap_or(data);
-    let unfinished = Unfinished::at(directory)
+    let guard = CleanupGuard::new(directory)
         .map_err(ServerError::system("watch over a temporary directory"))?;
-    fill(name, data, user, make)?;
-    unfinished
-        .finished()
+    populate(name, data, user, make)?;
+    guard
+        .keep()
         .map_err(ServerError::system("keep a temporary directory"))
 }
 
-fn fill(
+fn populate(
     name: &str,
     data: &Path,
     user: &User,
@@ -238,22 +238,22 @@ fn fill(
     make()?;
     if let Some(template) = template {
         // Without a cache the next start takes a second longer, nothing else.
-        let _ = keep_template(data, &template);
+        let _ = save_template(data, &template);
     }
     Ok(())
 }
 
 /// Copies under a name of its own and renames: others never see half a template.
-fn keep_template(data: &Path, template: &Path) -> io::Result<()> {
+fn save_template(data: &Path, template: &Path) -> io::Result<()> {
     let Some(parent) = template.parent() else {
         return Ok(());
     };
     std::fs::create_dir_all(parent)?;
     let partial = template.with_extension(std::process::id().to_string());
-    let unfinished = Unfinished::at(&partial)?;
-    copy_tree(data, &partial, &User::OURSELVES)?;
+    let guard = CleanupGuard::new(&partial)?;
+    copy_tree(data, &partial, &User::CURRENT)?;
     std::fs::rename(&partial, template)?;
-    unfinished.finished()
+    guard.keep()
 }
 
 /// Versions and installations do not share a template; `key` tells them apart.
@@ -267,7 +267,7 @@ fn template_name(kind: &str, key: &impl Hash) -> String {
 fn copy_tree(from: &Path, to: &Path, user: &User) -> io::Result<()> {
     std::fs::create_dir(to)?;
     std::fs::set_permissions(to, std::fs::metadata(from)?.permissions())?;
-    user.own(to)?;
+    user.chown(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
         let target = to.join(entry.file_name());
@@ -275,7 +275,7 @@ fn copy_tree(from: &Path, to: &Path, user: &User) -> io::Result<()> {
             copy_tree(&entry.path(), &target, user)?;
         } else {
             std::fs::copy(entry.path(), &target)?;
-            user.own(&target)?;
+            user.chown(&target)?;
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::Dialect;
 
 use super::user::User;
-use super::{Installed, ServerError, Supervised, from_template, run_tool, template_name};
+use super::{Installed, ServerError, SupervisedProcess, from_template, run_tool, template_name};
 use crate::directory::PrivateDirectory;
 use crate::mysql::MySqlTarget;
 
@@ -28,49 +28,49 @@ const DIRECTORIES: &[&str] = &[
 
 /// Which of the two relatives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flavour {
+pub enum Flavor {
     /// Oracle's.
     MySql,
     /// MariaDB.
     MariaDb,
 }
 
-impl Flavour {
+impl Flavor {
     /// The database, as scenarios name it.
     pub fn dialect(self) -> Dialect {
         match self {
-            Flavour::MySql => Dialect::MySql,
-            Flavour::MariaDb => Dialect::MariaDb,
+            Flavor::MySql => Dialect::MySql,
+            Flavor::MariaDb => Dialect::MariaDb,
         }
     }
 
     fn name(self) -> &'static str {
         match self {
-            Flavour::MySql => "MySQL",
-            Flavour::MariaDb => "MariaDB",
+            Flavor::MySql => "MySQL",
+            Flavor::MariaDb => "MariaDB",
         }
     }
 
     /// The program; MariaDB also answers to the old name.
     fn programs(self) -> &'static [&'static str] {
         match self {
-            Flavour::MySql => &["mysqld"],
-            Flavour::MariaDb => &["mariadbd", "mysqld"],
+            Flavor::MySql => &["mysqld"],
+            Flavor::MariaDb => &["mariadbd", "mysqld"],
         }
     }
 
     /// Names the directory with the program, before every other place.
     fn directory_variable(self) -> &'static str {
         match self {
-            Flavour::MySql => "ROWLOCK_MYSQL_BIN",
-            Flavour::MariaDb => "ROWLOCK_MARIADB_BIN",
+            Flavor::MySql => "ROWLOCK_MYSQL_BIN",
+            Flavor::MariaDb => "ROWLOCK_MARIADB_BIN",
         }
     }
 
     fn not_installed(self, version: Option<&str>) -> ServerError {
         let package = match self {
-            Flavour::MySql => "mysql-server-core",
-            Flavour::MariaDb => "mariadb-server-core",
+            Flavor::MySql => "mysql-server-core",
+            Flavor::MariaDb => "mariadb-server-core",
         };
         let version = version.map_or(String::new(), |v| format!(" {v}"));
         ServerError::NotInstalled(format!(
@@ -86,7 +86,7 @@ impl Flavour {
 /// A running MySQL or MariaDB that nobody else uses. It is stopped and removed when dropped.
 #[derive(Debug)]
 pub struct MySqlServer {
-    process: Supervised,
+    process: SupervisedProcess,
 }
 
 impl MySqlServer {
@@ -94,8 +94,8 @@ impl MySqlServer {
     ///
     /// # Errors
     /// It is not installed, or does not start.
-    pub fn start(flavour: Flavour) -> Result<MySqlServer, ServerError> {
-        MySqlServer::start_version(flavour, None)
+    pub fn start(flavor: Flavor) -> Result<MySqlServer, ServerError> {
+        MySqlServer::start_version(flavor, None)
     }
 
     /// Starts an installed version: `11.8` is any 11.8.
@@ -103,10 +103,10 @@ impl MySqlServer {
     /// # Errors
     /// It is not installed, or does not start.
     pub fn start_version(
-        flavour: Flavour,
+        flavor: Flavor,
         version: Option<&str>,
     ) -> Result<MySqlServer, ServerError> {
-        MySqlServer::start_with(flavour, version, &[])
+        MySqlServer::start_with(flavor, version, &[])
     }
 
     /// The same with more options of the server (`--innodb-lock-wait-timeout=1`).
@@ -114,24 +114,24 @@ impl MySqlServer {
     /// # Errors
     /// It is not installed, or does not start.
     pub fn start_with(
-        flavour: Flavour,
+        flavor: Flavor,
         version: Option<&str>,
         options: &[String],
     ) -> Result<MySqlServer, ServerError> {
-        let found = programs(flavour)
+        let found = programs(flavor)
             .into_iter()
-            .find(|(_, found)| version.is_none_or(|wanted| is_version(found, wanted)));
-        let (program, version) = found.ok_or_else(|| flavour.not_installed(version))?;
+            .find(|(_, found)| version.is_none_or(|requested| version_matches(found, requested)));
+        let (program, version) = found.ok_or_else(|| flavor.not_installed(version))?;
         let directory = PrivateDirectory::create("my")
             .map_err(ServerError::system("create a temporary directory"))?;
         let user = User::for_server(directory.path(), &["mysql"])
             .map_err(ServerError::system("find an unprivileged user"))?;
-        user.own(directory.path())
+        user.chown(directory.path())
             .map_err(ServerError::system("give a directory away"))?;
         let data = directory.path().join("data");
-        let name = template_name(flavour.dialect().name(), &(&program, version));
+        let name = template_name(flavor.dialect().name(), &(&program, version));
         from_template(&name, &data, &user, || {
-            initialise(flavour, &program, &data, &directory, &user)
+            initialize(flavor, &program, &data, &directory, &user)
         })?;
         let option = |name: &str, value: &Path| {
             let mut option = OsString::from(format!("--{name}="));
@@ -159,19 +159,19 @@ impl MySqlServer {
         ] {
             arguments.push(fixed.into());
         }
-        if flavour == Flavour::MySql {
+        if flavor == Flavor::MySql {
             arguments.push("--mysqlx=OFF".into());
         }
         arguments.extend(options.iter().map(OsString::from));
         let arguments: Vec<_> = arguments.iter().map(OsString::as_os_str).collect();
         // KILL: an orderly end takes seconds, and the data is not needed any more.
-        let process = Supervised::start(&program, &arguments, "KILL", &user, directory)?;
+        let process = SupervisedProcess::start(&program, &arguments, "KILL", &user, directory)?;
         let server = MySqlServer { process };
-        server.wait_until_ready(flavour)?;
+        server.wait_until_ready(flavor)?;
         Ok(server)
     }
 
-    fn wait_until_ready(&self, flavour: Flavour) -> Result<(), ServerError> {
+    fn wait_until_ready(&self, flavor: Flavor) -> Result<(), ServerError> {
         let started = Instant::now();
         // It listens a little before it is ready, and then writes its process id.
         let pid_file = self.process.directory.path().join("pid");
@@ -179,7 +179,7 @@ impl MySqlServer {
             let log = self.process.log_tail();
             if log.contains("[ERROR]") || started.elapsed() > START_TIMEOUT {
                 return Err(ServerError::Failed {
-                    program: flavour.programs()[0].to_owned(),
+                    program: flavor.programs()[0].to_owned(),
                     log,
                 });
             }
@@ -204,20 +204,20 @@ impl MySqlServer {
 }
 
 /// Makes a data directory whose superuser is `root` without a password; nobody else reaches it.
-fn initialise(
-    flavour: Flavour,
+fn initialize(
+    flavor: Flavor,
     program: &Path,
     data: &Path,
     directory: &PrivateDirectory,
     user: &User,
 ) -> Result<(), ServerError> {
-    let mut command = match flavour {
-        Flavour::MySql => {
+    let mut command = match flavor {
+        Flavor::MySql => {
             let mut command = Command::new(program);
             command.args(["--no-defaults", "--initialize-insecure"]);
             command
         }
-        Flavour::MariaDb => {
+        Flavor::MariaDb => {
             let script = install_script(program);
             let mut command = Command::new(&script);
             command.args([
@@ -252,9 +252,9 @@ fn install_script(program: &Path) -> PathBuf {
 }
 
 /// The programs found, each with its version.
-fn programs(flavour: Flavour) -> Vec<(PathBuf, String)> {
+fn programs(flavor: Flavor) -> Vec<(PathBuf, String)> {
     let mut directories: Vec<PathBuf> = Vec::new();
-    directories.extend(std::env::var_os(flavour.directory_variable()).map(PathBuf::from));
+    directories.extend(std::env::var_os(flavor.directory_variable()).map(PathBuf::from));
     if let Some(path) = std::env::var_os("PATH") {
         directories.extend(std::env::split_paths(&path));
     }
@@ -263,7 +263,7 @@ fn programs(flavour: Flavour) -> Vec<(PathBuf, String)> {
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
     for directory in directories {
-        for name in flavour.programs() {
+        for name in flavor.programs() {
             let program = directory.join(name);
             if !program.is_file() {
                 continue;
@@ -272,7 +272,7 @@ fn programs(flavour: Flavour) -> Vec<(PathBuf, String)> {
             if !seen.insert(real) {
                 continue;
             }
-            if let Some(version) = version(&program, flavour) {
+            if let Some(version) = version(&program, flavor) {
                 found.push((program, version));
             }
         }
@@ -282,13 +282,13 @@ fn programs(flavour: Flavour) -> Vec<(PathBuf, String)> {
 
 /// `10.11.14`, from `mariadbd  Ver 10.11.14-MariaDB-0+deb12u2 for debian-linux-gnu on x86_64 (...)`;
 /// nothing if the program is of the other flavour.
-fn version(program: &Path, flavour: Flavour) -> Option<String> {
+fn version(program: &Path, flavor: Flavor) -> Option<String> {
     let output = Command::new(program)
         .args(["--no-defaults", "--version"])
         .output()
         .ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
-    if text.contains("MariaDB") != (flavour == Flavour::MariaDb) {
+    if text.contains("MariaDB") != (flavor == Flavor::MariaDb) {
         return None;
     }
     let mut words = text.split_whitespace().skip_while(|word| *word != "Ver");
@@ -297,21 +297,21 @@ fn version(program: &Path, flavour: Flavour) -> Option<String> {
 }
 
 /// Whether a version (`11.8.9`) is the one that was asked for (`11.8`, `11`, `11.8.9`).
-fn is_version(found: &str, wanted: &str) -> bool {
-    let rest = found.strip_prefix(wanted);
+fn version_matches(found: &str, requested: &str) -> bool {
+    let rest = found.strip_prefix(requested);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 /// Every MySQL and MariaDB found.
 pub(super) fn installed() -> Vec<Installed> {
-    [Flavour::MySql, Flavour::MariaDb]
+    [Flavor::MySql, Flavor::MariaDb]
         .into_iter()
-        .flat_map(|flavour| {
-            programs(flavour)
+        .flat_map(|flavor| {
+            programs(flavor)
                 .into_iter()
                 .map(move |(program, version)| Installed {
-                    dialect: flavour.dialect(),
-                    version: format!("{} {version}", flavour.name()),
+                    dialect: flavor.dialect(),
+                    version: format!("{} {version}", flavor.name()),
                     directory: program.parent().map(Path::to_owned),
                 })
         })

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::user::User;
-use super::{PostgresServer, ServerError, Supervised, provisioned};
+use super::{PostgresServer, ServerError, SupervisedProcess, provisioned};
 use crate::directory::PrivateDirectory;
 use crate::postgres::PostgresTarget;
 
@@ -22,7 +22,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct PgBouncer {
     // The pooler before the server that it is in front of.
-    process: Supervised,
+    process: SupervisedProcess,
     server: Arc<PostgresServer>,
 }
 
@@ -43,15 +43,15 @@ impl PgBouncer {
         // The user of PostgreSQL: its socket is in a directory that nobody else may enter.
         let user = User::for_server(directory.path(), &["postgres"])
             .map_err(ServerError::system("find an unprivileged user"))?;
-        user.own(directory.path())
+        user.chown(directory.path())
             .map_err(ServerError::system("give a directory away"))?;
         let file = directory.path().join("pgbouncer.ini");
         let text = configuration(directory.path(), server.directory(), size, prepare);
         std::fs::write(&file, text).map_err(ServerError::system("write a configuration"))?;
-        user.own(&file)
+        user.chown(&file)
             .map_err(ServerError::system("give a file away"))?;
         let arguments: [&OsStr; 1] = [file.as_os_str()];
-        let process = Supervised::start(&program, &arguments, "INT", &user, directory)?;
+        let process = SupervisedProcess::start(&program, &arguments, "INT", &user, directory)?;
         let pooler = PgBouncer { process, server };
         pooler.wait_until_ready()?;
         Ok(pooler)

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::Dialect;
 
 use super::user::User;
-use super::{Installed, ServerError, Supervised, from_template, run_tool, template_name};
+use super::{Installed, ServerError, SupervisedProcess, from_template, run_tool, template_name};
 use crate::directory::PrivateDirectory;
 use crate::postgres::PostgresTarget;
 
@@ -24,7 +24,7 @@ const SUPERUSER: &str = "postgres";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Where packages put their versions, each with the binaries in `bin` below it.
-const VERSIONED: &[&str] = &[
+const VERSIONED_ROOTS: &[&str] = &[
     "/usr/lib/postgresql",
     "/usr/local/lib/postgresql",
     "/opt/homebrew/opt",
@@ -46,12 +46,12 @@ const SETTINGS: &[&str] = &[
 
 /// Settings for tests: nothing has to survive, and nothing happens by itself. As arguments they cannot be
 /// changed in the running server.
-const FOR_TESTS: &[&str] = &["fsync=off", "full_page_writes=off", "autovacuum=off"];
+const TEST_SETTINGS: &[&str] = &["fsync=off", "full_page_writes=off", "autovacuum=off"];
 
 /// A running PostgreSQL that nobody else uses. It is stopped and removed when dropped.
 #[derive(Debug)]
 pub struct PostgresServer {
-    process: Supervised,
+    process: SupervisedProcess,
     databases: AtomicU32,
 }
 
@@ -80,7 +80,7 @@ impl PostgresServer {
     /// # Errors
     /// It does not start.
     pub fn start_from(binaries: &Path) -> Result<PostgresServer, ServerError> {
-        PostgresServer::start_with(binaries, FOR_TESTS)
+        PostgresServer::start_with(binaries, TEST_SETTINGS)
     }
 
     fn start_with(binaries: &Path, settings: &[&str]) -> Result<PostgresServer, ServerError> {
@@ -88,7 +88,7 @@ impl PostgresServer {
             .map_err(ServerError::system("create a temporary directory"))?;
         let user = User::for_server(directory.path(), &["postgres"])
             .map_err(ServerError::system("find an unprivileged user"))?;
-        user.own(directory.path())
+        user.chown(directory.path())
             .map_err(ServerError::system("give a directory away"))?;
         let data = directory.path().join("data");
         let name = template_name("postgres", &(binaries, version(binaries), SUPERUSER));
@@ -103,7 +103,7 @@ impl PostgresServer {
         }
         let program = binaries.join("postgres");
         // QUIT: stop at once; the data is not needed any more.
-        let process = Supervised::start(&program, &arguments, "QUIT", &user, directory)?;
+        let process = SupervisedProcess::start(&program, &arguments, "QUIT", &user, directory)?;
         let server = PostgresServer {
             process,
             databases: AtomicU32::new(0),
@@ -209,7 +209,7 @@ fn directories() -> Vec<PathBuf> {
     if let Some(path) = std::env::var_os("PATH") {
         std::env::split_paths(&path).for_each(&mut add);
     }
-    let mut packaged: Vec<(u32, PathBuf)> = VERSIONED
+    let mut packaged: Vec<(u32, PathBuf)> = VERSIONED_ROOTS
         .iter()
         .filter_map(|parent| std::fs::read_dir(parent).ok())
         .flatten()

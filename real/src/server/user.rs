@@ -12,12 +12,12 @@ pub(super) struct User(Option<(u32, u32)>);
 
 impl User {
     /// No other than we are.
-    pub(super) const OURSELVES: User = User(None);
+    pub(super) const CURRENT: User = User(None);
 
     /// Ourselves, or, if we are root, the first of `names` that exists, or `nobody`. `ours` is a
     /// file or directory that we created: who owns it is who we are.
-    pub(super) fn for_server(ours: &Path, names: &[&str]) -> io::Result<User> {
-        if std::fs::metadata(ours)?.uid() != 0 {
+    pub(super) fn for_server(own_file: &Path, names: &[&str]) -> io::Result<User> {
+        if std::fs::metadata(own_file)?.uid() != 0 {
             return Ok(User(None));
         }
         let accounts = std::fs::read_to_string("/etc/passwd")?;
@@ -37,7 +37,7 @@ impl User {
     }
 
     /// Gives a file or directory to this user.
-    pub(super) fn own(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn chown(&self, path: &Path) -> io::Result<()> {
         match self.0 {
             Some((uid, gid)) => std::os::unix::fs::chown(path, Some(uid), Some(gid)),
             None => Ok(()),

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::{DbError, ErrorClass, Isolation, Reply, Value};
-use rowlock_real::RealStage;
-use rowlock_scenarios::harness::{Answer, Completion, Stage, StageError};
+use rowlock_model::{DbError, ErrorClass, Isolation, QueryResult, Value};
+use rowlock_real::LiveHarness;
+use rowlock_scenarios::harness::{Completion, Harness, HarnessError, StatementResult};
 
-use crate::{Test, TestResult, stage};
+use crate::{Test, TestResult, new_harness};
 
 pub(crate) const TESTS: &[Test] = &[
     ("row_locks_block", row_locks),
@@ -29,49 +29,60 @@ const ACCOUNTS: &str = "CREATE TABLE account (id int PRIMARY KEY, n int); \
     INSERT INTO account VALUES (1, 0), (2, 0)";
 
 /// A stage with sessions `a`, `b`, ... on it.
-fn with_sessions(setup: &str, n: usize) -> Result<(RealStage, Vec<SessionId>), StageError> {
-    let mut stage = stage(setup);
+fn with_sessions(setup: &str, n: usize) -> Result<(LiveHarness, Vec<SessionId>), HarnessError> {
+    let mut harness = new_harness(setup);
     let sessions = ["a", "b", "c", "d"]
         .into_iter()
         .take(n)
-        .map(|label| stage.connect(label, None))
+        .map(|label| harness.connect(label, None))
         .collect::<Result<_, _>>()?;
-    Ok((stage, sessions))
+    Ok((harness, sessions))
 }
 
-pub(crate) fn send(stage: &mut RealStage, session: SessionId, sql: &str) -> Result<(), StageError> {
+pub(crate) fn send(
+    harness: &mut LiveHarness,
+    session: SessionId,
+    sql: &str,
+) -> Result<(), HarnessError> {
     let statement = Statement {
         sql: sql.into(),
         args: Vec::new(),
         batch: false,
     };
-    stage.send(session, &statement)
+    harness.send(session, &statement)
 }
 
 /// Sends and settles.
 pub(crate) fn step(
-    stage: &mut RealStage,
+    harness: &mut LiveHarness,
     session: SessionId,
     sql: &str,
-) -> Result<Vec<Completion>, StageError> {
-    send(stage, session, sql)?;
-    stage.settle(None)
+) -> Result<Vec<Completion>, HarnessError> {
+    send(harness, session, sql)?;
+    harness.settle(None)
 }
 
 /// The answer of a session among completions, which must be there.
-pub(crate) fn answer(completions: &[Completion], session: SessionId) -> &Result<Reply, DbError> {
+pub(crate) fn session_result(
+    completions: &[Completion],
+    session: SessionId,
+) -> &Result<QueryResult, DbError> {
     let found = completions.iter().find(|c| c.session == session);
-    match found.map(|c| &c.answer) {
-        Some(Answer::Exec(result)) => result,
+    match found.map(|c| &c.result) {
+        Some(StatementResult::Exec(result)) => result,
         other => panic!("session {} gave {other:?}", session.0),
     }
 }
 
 /// Runs statements that must be answered with success at once.
-pub(crate) fn run(stage: &mut RealStage, session: SessionId, statements: &[&str]) -> TestResult {
+pub(crate) fn run(
+    harness: &mut LiveHarness,
+    session: SessionId,
+    statements: &[&str],
+) -> TestResult {
     for sql in statements {
-        let completions = step(stage, session, sql)?;
-        answer(&completions, session)
+        let completions = step(harness, session, sql)?;
+        session_result(&completions, session)
             .as_ref()
             .map_err(DbError::clone)?;
     }
@@ -79,8 +90,8 @@ pub(crate) fn run(stage: &mut RealStage, session: SessionId, statements: &[&str]
 }
 
 /// Who waits for whom, by number, and for what.
-pub(crate) fn waits(stage: &mut RealStage) -> Result<Vec<(u8, Vec<u8>, String)>, StageError> {
-    let blocked = stage.blocked()?;
+pub(crate) fn waits(harness: &mut LiveHarness) -> Result<Vec<(u8, Vec<u8>, String)>, HarnessError> {
+    let blocked = harness.blocked()?;
     Ok(blocked
         .into_iter()
         .map(|b| {
@@ -91,124 +102,126 @@ pub(crate) fn waits(stage: &mut RealStage) -> Result<Vec<(u8, Vec<u8>, String)>,
 }
 
 fn row_locks() -> TestResult {
-    let (mut stage, s) = with_sessions(ACCOUNTS, 2)?;
+    let (mut harness, s) = with_sessions(ACCOUNTS, 2)?;
     run(
-        &mut stage,
+        &mut harness,
         s[0],
         &["BEGIN", "UPDATE account SET n = 1 WHERE id = 1"],
     )?;
     assert!(
         step(
-            &mut stage,
+            &mut harness,
             s[1],
             "UPDATE account SET n = n + 10 WHERE id = 1"
         )?
         .is_empty()
     );
     let object = "the end of the transaction of a".to_owned();
-    assert_eq!(waits(&mut stage)?, [(1, vec![0], object)]);
+    assert_eq!(waits(&mut harness)?, [(1, vec![0], object)]);
     // Still blocked, not done, however often one looks.
-    assert!(stage.settle(None)?.is_empty());
-    let completions = step(&mut stage, s[0], "COMMIT")?;
+    assert!(harness.settle(None)?.is_empty());
+    let completions = step(&mut harness, s[0], "COMMIT")?;
     assert_eq!(completions.len(), 2);
     assert_eq!(
-        answer(&completions, s[1]).as_ref().map(|r| r.affected),
+        session_result(&completions, s[1])
+            .as_ref()
+            .map(|r| r.affected),
         Ok(1)
     );
-    assert!(waits(&mut stage)?.is_empty());
-    let reply = stage.query("SELECT n FROM account WHERE id = 1")??;
+    assert!(waits(&mut harness)?.is_empty());
+    let reply = harness.query("SELECT n FROM account WHERE id = 1")??;
     assert_eq!(reply.scalar(), Some(&Value::Int(11)));
     Ok(())
 }
 
 fn advisory_locks() -> TestResult {
-    let (mut stage, s) = with_sessions("", 2)?;
-    run(&mut stage, s[0], &["SELECT pg_advisory_lock(5000000000)"])?;
+    let (mut harness, s) = with_sessions("", 2)?;
+    run(&mut harness, s[0], &["SELECT pg_advisory_lock(5000000000)"])?;
     assert!(
         step(
-            &mut stage,
+            &mut harness,
             s[1],
             "SELECT pg_advisory_lock_shared(5000000000)"
         )?
         .is_empty()
     );
     let object = "advisory lock 5000000000".to_owned();
-    assert_eq!(waits(&mut stage)?, [(1, vec![0], object)]);
-    let completions = step(&mut stage, s[0], "SELECT pg_advisory_unlock(5000000000)")?;
+    assert_eq!(waits(&mut harness)?, [(1, vec![0], object)]);
+    let completions = step(&mut harness, s[0], "SELECT pg_advisory_unlock(5000000000)")?;
     assert_eq!(completions.len(), 2);
     Ok(())
 }
 
 fn table_locks() -> TestResult {
-    let (mut stage, s) = with_sessions(ACCOUNTS, 2)?;
+    let (mut harness, s) = with_sessions(ACCOUNTS, 2)?;
     run(
-        &mut stage,
+        &mut harness,
         s[0],
         &["BEGIN", "LOCK TABLE account IN ACCESS EXCLUSIVE MODE"],
     )?;
-    assert!(step(&mut stage, s[1], "SELECT * FROM account")?.is_empty());
+    assert!(step(&mut harness, s[1], "SELECT * FROM account")?.is_empty());
     let object = "table account (AccessShareLock)".to_owned();
-    assert_eq!(waits(&mut stage)?, [(1, vec![0], object)]);
+    assert_eq!(waits(&mut harness)?, [(1, vec![0], object)]);
     // The observer does not wait for ever either.
     let started = Instant::now();
-    let error = stage.query("SELECT * FROM account")?.expect_err("locked");
+    let error = harness.query("SELECT * FROM account")?.expect_err("locked");
     assert_eq!(error.class, ErrorClass::Contention);
     assert!(started.elapsed() < Duration::from_secs(10));
-    assert_eq!(step(&mut stage, s[0], "COMMIT")?.len(), 2);
+    assert_eq!(step(&mut harness, s[0], "COMMIT")?.len(), 2);
     Ok(())
 }
 
 fn queued_waiters() -> TestResult {
-    let (mut stage, s) = with_sessions(ACCOUNTS, 3)?;
+    let (mut harness, s) = with_sessions(ACCOUNTS, 3)?;
     let update = "UPDATE account SET n = n + 1 WHERE id = 1";
-    run(&mut stage, s[0], &["BEGIN", update])?;
+    run(&mut harness, s[0], &["BEGIN", update])?;
     for session in &s[1..] {
-        run(&mut stage, *session, &["BEGIN"])?;
-        assert!(step(&mut stage, *session, update)?.is_empty());
+        run(&mut harness, *session, &["BEGIN"])?;
+        assert!(step(&mut harness, *session, update)?.is_empty());
     }
-    let waits = waits(&mut stage)?;
+    let waits = waits(&mut harness)?;
     assert_eq!(waits[0].1, [0]);
     assert_eq!(waits[1].1, [1], "the second waits in the queue of the row");
     assert_eq!(waits[1].2, "row (0,1) of account");
-    let completions = step(&mut stage, s[0], "COMMIT")?;
+    let completions = step(&mut harness, s[0], "COMMIT")?;
     assert_eq!(completions.len(), 2, "one of the two got the row");
     Ok(())
 }
 
 fn running_statement() -> TestResult {
-    let (mut stage, s) = with_sessions("", 1)?;
-    let completions = step(&mut stage, s[0], "SELECT pg_sleep(0.2)")?;
-    answer(&completions, s[0])
+    let (mut harness, s) = with_sessions("", 1)?;
+    let completions = step(&mut harness, s[0], "SELECT pg_sleep(0.2)")?;
+    session_result(&completions, s[0])
         .as_ref()
         .map_err(DbError::clone)?;
     Ok(())
 }
 
 /// Two sessions lock two rows in opposite order.
-fn close_cycle(stage: &mut RealStage, s: &[SessionId]) -> TestResult {
+fn close_cycle(harness: &mut LiveHarness, s: &[SessionId]) -> TestResult {
     run(
-        stage,
+        harness,
         s[0],
         &["BEGIN", "UPDATE account SET n = 1 WHERE id = 1"],
     )?;
     run(
-        stage,
+        harness,
         s[1],
         &["BEGIN", "UPDATE account SET n = 1 WHERE id = 2"],
     )?;
-    assert!(step(stage, s[0], "UPDATE account SET n = 1 WHERE id = 2")?.is_empty());
-    assert!(step(stage, s[1], "UPDATE account SET n = 1 WHERE id = 1")?.is_empty());
+    assert!(step(harness, s[0], "UPDATE account SET n = 1 WHERE id = 2")?.is_empty());
+    assert!(step(harness, s[1], "UPDATE account SET n = 1 WHERE id = 1")?.is_empty());
     Ok(())
 }
 
 fn planned_victim() -> TestResult {
     for victim in [0, 1] {
-        let (mut stage, s) = with_sessions(ACCOUNTS, 2)?;
-        stage.plan_victims(&[s[victim]])?;
-        close_cycle(&mut stage, &s)?;
-        assert_eq!(waits(&mut stage)?.len(), 2);
-        let completions = stage.deadlock(s[victim])?;
-        let error = answer(&completions, s[victim])
+        let (mut harness, s) = with_sessions(ACCOUNTS, 2)?;
+        harness.plan_victims(&[s[victim]])?;
+        close_cycle(&mut harness, &s)?;
+        assert_eq!(waits(&mut harness)?.len(), 2);
+        let completions = harness.deadlock(s[victim])?;
+        let error = session_result(&completions, s[victim])
             .as_ref()
             .expect_err("a deadlock");
         assert_eq!((&*error.code, error.class), ("40P01", ErrorClass::Deadlock));
@@ -219,7 +232,7 @@ fn planned_victim() -> TestResult {
                 .is_some_and(|d| d.contains("waits for"))
         );
         // The other one got its row.
-        answer(&completions, s[1 - victim])
+        session_result(&completions, s[1 - victim])
             .as_ref()
             .map_err(DbError::clone)?;
     }
@@ -227,120 +240,130 @@ fn planned_victim() -> TestResult {
 }
 
 fn unplanned_deadlock() -> TestResult {
-    let (mut stage, s) = with_sessions(ACCOUNTS, 2)?;
-    close_cycle(&mut stage, &s)?;
-    stage.advance(Duration::from_millis(1_500))?;
-    assert!(stage.settle(None)?.is_empty());
-    assert_eq!(waits(&mut stage)?.len(), 2);
+    let (mut harness, s) = with_sessions(ACCOUNTS, 2)?;
+    close_cycle(&mut harness, &s)?;
+    harness.advance(Duration::from_millis(1_500))?;
+    assert!(harness.settle(None)?.is_empty());
+    assert_eq!(waits(&mut harness)?.len(), 2);
     Ok(())
 }
 
 fn terminated_session() -> TestResult {
-    let (mut stage, s) = with_sessions(ACCOUNTS, 3)?;
+    let (mut harness, s) = with_sessions(ACCOUNTS, 3)?;
     let update = "UPDATE account SET n = n + 1 WHERE id = 1";
-    run(&mut stage, s[0], &["BEGIN", update])?;
-    assert!(step(&mut stage, s[1], update)?.is_empty());
-    stage.terminate(s[1])?;
-    let completions = stage.settle(None)?;
-    let error = answer(&completions, s[1]).as_ref().expect_err("killed");
+    run(&mut harness, s[0], &["BEGIN", update])?;
+    assert!(step(&mut harness, s[1], update)?.is_empty());
+    harness.terminate(s[1])?;
+    let completions = harness.settle(None)?;
+    let error = session_result(&completions, s[1])
+        .as_ref()
+        .expect_err("killed");
     assert_eq!(
         (&*error.code, error.class),
         ("57P01", ErrorClass::ConnectionLost)
     );
-    assert!(step(&mut stage, s[2], update)?.is_empty());
-    stage.terminate(s[0])?;
-    let completions = stage.settle(None)?;
+    assert!(step(&mut harness, s[2], update)?.is_empty());
+    harness.terminate(s[0])?;
+    let completions = harness.settle(None)?;
     assert_eq!(
-        answer(&completions, s[2]).as_ref().map(|r| r.affected),
+        session_result(&completions, s[2])
+            .as_ref()
+            .map(|r| r.affected),
         Ok(1)
     );
-    let completions = step(&mut stage, s[0], "SELECT 1")?;
-    let error = answer(&completions, s[0]).as_ref().expect_err("killed");
+    let completions = step(&mut harness, s[0], "SELECT 1")?;
+    let error = session_result(&completions, s[0])
+        .as_ref()
+        .expect_err("killed");
     assert_eq!(&*error.code, "57P01");
     Ok(())
 }
 
 fn lost_client() -> TestResult {
-    let (mut stage, s) = with_sessions(ACCOUNTS, 2)?;
+    let (mut harness, s) = with_sessions(ACCOUNTS, 2)?;
     run(
-        &mut stage,
+        &mut harness,
         s[0],
         &["BEGIN", "UPDATE account SET n = 1 WHERE id = 1"],
     )?;
-    stage.drop_client(s[0])?;
+    harness.drop_client(s[0])?;
     assert!(
         step(
-            &mut stage,
+            &mut harness,
             s[1],
             "UPDATE account SET n = n + 10 WHERE id = 1"
         )?
         .is_empty()
     );
-    stage.terminate(s[0])?;
-    let completions = stage.settle(None)?;
+    harness.terminate(s[0])?;
+    let completions = harness.settle(None)?;
     assert_eq!(
-        answer(&completions, s[1]).as_ref().map(|r| r.affected),
+        session_result(&completions, s[1])
+            .as_ref()
+            .map(|r| r.affected),
         Ok(1)
     );
-    let reply = stage.query("SELECT n FROM account WHERE id = 1")??;
+    let reply = harness.query("SELECT n FROM account WHERE id = 1")??;
     assert_eq!(reply.scalar(), Some(&Value::Int(10)));
     Ok(())
 }
 
 fn reset() -> TestResult {
-    let (mut stage, s) = with_sessions(ACCOUNTS, 2)?;
+    let (mut harness, s) = with_sessions(ACCOUNTS, 2)?;
     run(
-        &mut stage,
+        &mut harness,
         s[0],
         &["SELECT pg_advisory_lock(1)", "BEGIN", "LOCK TABLE account"],
     )?;
-    assert!(step(&mut stage, s[1], "SELECT * FROM account")?.is_empty());
-    stage.reset(&["CREATE TABLE fresh (id int)".to_owned()])?;
-    let session = stage.connect("a", None)?;
+    assert!(step(&mut harness, s[1], "SELECT * FROM account")?.is_empty());
+    harness.reset(&["CREATE TABLE fresh (id int)".to_owned()])?;
+    let session = harness.connect("a", None)?;
     assert_eq!(session, SessionId(0));
     let sql = "SELECT (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'), \
         (SELECT count(*) FROM pg_tables WHERE schemaname = 'public'), \
         (SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
          AND application_name NOT LIKE 'rowlock %')";
-    let completions = step(&mut stage, session, sql)?;
-    let reply = answer(&completions, session).clone()?;
+    let completions = step(&mut harness, session, sql)?;
+    let reply = session_result(&completions, session).clone()?;
     assert_eq!(&*reply.rows[0], [0, 1, 1].map(Value::from));
     Ok(())
 }
 
 fn isolation() -> TestResult {
-    let mut stage = stage("");
+    let mut harness = new_harness("");
     for (i, level) in Isolation::ALL.into_iter().enumerate() {
-        let session = stage.connect(&format!("s{i}"), Some(level))?;
-        let completions = step(&mut stage, session, "SHOW transaction_isolation")?;
-        let reply = answer(&completions, session).clone()?;
+        let session = harness.connect(&format!("s{i}"), Some(level))?;
+        let completions = step(&mut harness, session, "SHOW transaction_isolation")?;
+        let reply = session_result(&completions, session).clone()?;
         assert_eq!(reply.scalar(), Some(&Value::text(level.name())));
-        let completions = step(&mut stage, session, "SHOW application_name")?;
-        let reply = answer(&completions, session).clone()?;
+        let completions = step(&mut harness, session, "SHOW application_name")?;
+        let reply = session_result(&completions, session).clone()?;
         assert_eq!(reply.scalar(), Some(&Value::from(format!("s{i}"))));
     }
     Ok(())
 }
 
 fn time_passes() -> TestResult {
-    let (mut stage, s) = with_sessions(ACCOUNTS, 2)?;
+    let (mut harness, s) = with_sessions(ACCOUNTS, 2)?;
     run(
-        &mut stage,
+        &mut harness,
         s[0],
         &["BEGIN", "UPDATE account SET n = 1 WHERE id = 1"],
     )?;
-    run(&mut stage, s[1], &["SET lock_timeout = '300ms'"])?;
-    assert!(step(&mut stage, s[1], "UPDATE account SET n = 2 WHERE id = 1")?.is_empty());
-    stage.advance(Duration::from_millis(600))?;
-    let completions = stage.settle(None)?;
-    let error = answer(&completions, s[1]).as_ref().expect_err("a timeout");
+    run(&mut harness, s[1], &["SET lock_timeout = '300ms'"])?;
+    assert!(step(&mut harness, s[1], "UPDATE account SET n = 2 WHERE id = 1")?.is_empty());
+    harness.advance(Duration::from_millis(600))?;
+    let completions = harness.settle(None)?;
+    let error = session_result(&completions, s[1])
+        .as_ref()
+        .expect_err("a timeout");
     assert_eq!(&*error.code, "55P03");
     Ok(())
 }
 
 fn setup_errors() -> TestResult {
-    let mut stage = stage("");
-    let error = stage
+    let mut harness = new_harness("");
+    let error = harness
         .reset(&["CREATE TABLE t (id int);\nCREATE TABEL u (id int)".to_owned()])
         .expect_err("a syntax error");
     assert_eq!(
@@ -348,6 +371,6 @@ fn setup_errors() -> TestResult {
         "set-up failed: error 42601: syntax error at or near \"TABEL\", at `TABEL u (id int)`"
     );
     // The stage is still of use.
-    stage.reset(&[])?;
+    harness.reset(&[])?;
     Ok(())
 }

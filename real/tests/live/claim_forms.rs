@@ -4,18 +4,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rowlock_claims::claim::{
-    Advisory, AdvisoryOptions, ClaimError, FifoGuard, Form, KeyTable, Lease, LeaseLength,
-    LeaseOptions, Next, Pool, Round, RowLock, RowLockOptions, Settlement, Table, TokenRule,
-    advisory_round, check_server, lease_round, row_lock_round,
+    Advisory, AdvisoryOptions, ClaimError, ClaimStrategy, FifoGuard, KeyTable, Lease,
+    LeaseDuration, LeaseOptions, Pool, Recovery, RoundStats, RowLock, RowLockOptions, Settlement,
+    Table, TokenRule, advisory_round, check_server, lease_round, row_lock_round,
 };
 use rowlock_model::{Dialect, Host, Value};
-use rowlock_real::server::Flavour;
-use rowlock_real::{RealHost, RealSession, SqliteTarget};
+use rowlock_real::server::Flavor;
+use rowlock_real::{LiveHost, LiveSession, SqliteTarget};
 
-use crate::{TestResult, block_on, mariadb, run, shared};
+use crate::{TestResult, block_on, mariadb, run, shared_server};
 
 /// A named test on a place.
-type Test = (&'static str, fn(&Place) -> TestResult);
+type Test = (&'static str, fn(&TestDatabase) -> TestResult);
 
 pub(crate) const TESTS: &[Test] = &[
     ("claims_rows_are_settled_once", settled_once),
@@ -31,16 +31,16 @@ const WORKERS: usize = 3;
 const ROWS: i64 = 30;
 
 /// A database to work in.
-pub(crate) struct Place {
+pub(crate) struct TestDatabase {
     dialect: Dialect,
-    host: Box<dyn Fn(&str) -> RealHost + Send + Sync>,
+    host: Box<dyn Fn(&str) -> LiveHost + Send + Sync>,
     /// SQLite: what this process holds.
     keys: KeyTable,
     /// Removed with the place.
     file: Option<PathBuf>,
 }
 
-impl Drop for Place {
+impl Drop for TestDatabase {
     fn drop(&mut self) {
         if let Some(file) = &self.file {
             let _ = std::fs::remove_file(file);
@@ -49,21 +49,21 @@ impl Drop for Place {
 }
 
 /// The database of a test on a server of this dialect.
-pub(crate) fn place(dialect: Dialect, test: &str) -> Place {
+pub(crate) fn test_database(dialect: Dialect, test: &str) -> TestDatabase {
     let mut file = None;
-    let host: Box<dyn Fn(&str) -> RealHost + Send + Sync> = match dialect {
+    let host: Box<dyn Fn(&str) -> LiveHost + Send + Sync> = match dialect {
         Dialect::Postgres => {
-            let target = shared().target("postgres");
-            Box::new(move |name| RealHost::new(name, target.clone()))
+            let target = shared_server().target("postgres");
+            Box::new(move |name| LiveHost::new(name, target.clone()))
         }
         Dialect::MySql | Dialect::MariaDb => {
-            let flavour = match dialect {
-                Dialect::MySql => Flavour::MySql,
-                _ => Flavour::MariaDb,
+            let flavor = match dialect {
+                Dialect::MySql => Flavor::MySql,
+                _ => Flavor::MariaDb,
             };
-            block_on(mariadb::fresh(flavour, test));
-            let target = mariadb::target(flavour, test);
-            Box::new(move |name| RealHost::new(name, target.clone()))
+            block_on(mariadb::recreate_database(flavor, test));
+            let target = mariadb::target(flavor, test);
+            Box::new(move |name| LiveHost::new(name, target.clone()))
         }
         Dialect::Sqlite => {
             let name = format!("rowlock-{test}-{}.db", std::process::id());
@@ -73,10 +73,10 @@ pub(crate) fn place(dialect: Dialect, test: &str) -> Place {
                 .throwaway()
                 .with_busy_timeout(Duration::from_secs(5));
             file = Some(path);
-            Box::new(move |name| RealHost::new(name, target.clone()))
+            Box::new(move |name| LiveHost::new(name, target.clone()))
         }
     };
-    Place {
+    TestDatabase {
         dialect,
         host,
         keys: KeyTable::new(),
@@ -84,26 +84,30 @@ pub(crate) fn place(dialect: Dialect, test: &str) -> Place {
     }
 }
 
-impl Place {
-    fn forms(&self) -> &'static [Form] {
+impl TestDatabase {
+    fn strategies(&self) -> &'static [ClaimStrategy] {
         match self.dialect {
-            Dialect::Sqlite => &[Form::Lease, Form::Advisory],
-            _ => &[Form::RowLock, Form::Lease, Form::Advisory],
+            Dialect::Sqlite => &[ClaimStrategy::Lease, ClaimStrategy::Advisory],
+            _ => &[
+                ClaimStrategy::RowLock,
+                ClaimStrategy::Lease,
+                ClaimStrategy::Advisory,
+            ],
         }
     }
 
-    async fn admin(&self) -> RealSession {
+    async fn admin(&self) -> LiveSession {
         (self.host)("admin").connect().await.expect("a session")
     }
 
-    fn pool(&self, name: &str) -> Pool<RealHost> {
+    fn pool(&self, name: &str) -> Pool<LiveHost> {
         Pool::new((self.host)(name), 3)
     }
 
     /// A fresh table `name` with `rows` jobs, and a table of dead letters beside it.
-    async fn table(&self, name: &str, rows: i64, form: Form) -> Table {
+    async fn table(&self, name: &str, rows: i64, form: ClaimStrategy) -> Table {
         let mut admin = self.admin().await;
-        let instant = match self.dialect {
+        let timestamp_type = match self.dialect {
             Dialect::Postgres => "timestamptz",
             Dialect::MySql | Dialect::MariaDb => "DATETIME",
             Dialect::Sqlite => "INTEGER",
@@ -113,7 +117,7 @@ impl Place {
             format!("DROP TABLE IF EXISTS {name}_dead"),
             format!(
                 "CREATE TABLE {name} (id BIGINT PRIMARY KEY, attempt INT NOT NULL DEFAULT 1, \
-                 locked_until {instant} NULL, done_at {instant} NULL, due {instant} NULL, \
+                 locked_until {timestamp_type} NULL, done_at {timestamp_type} NULL, due {timestamp_type} NULL, \
                  tenant VARCHAR(100), body VARCHAR(20))"
             ),
             format!("CREATE TABLE {name}_dead (id BIGINT, body VARCHAR(20))"),
@@ -128,25 +132,25 @@ impl Place {
         }
         let table = Table::new(name, "id").attempt("attempt").payload(["body"]);
         match form {
-            Form::RowLock => table,
-            Form::Lease => table.locked_until("locked_until"),
-            Form::Advisory => table.advisory_lock("t-{tenant}"),
+            ClaimStrategy::RowLock => table,
+            ClaimStrategy::Lease => table.locked_until("locked_until"),
+            ClaimStrategy::Advisory => table.advisory_lock("t-{tenant}"),
         }
     }
 
     /// A worker of a form.
-    fn worker(&self, form: Form, table: Table, name: &str) -> Result<Worker, ClaimError> {
+    fn worker(&self, form: ClaimStrategy, table: Table, name: &str) -> Result<Worker, ClaimError> {
         let (pool, dialect) = (self.pool(name), self.dialect);
         Ok(match form {
-            Form::RowLock => {
+            ClaimStrategy::RowLock => {
                 let options = RowLockOptions::default();
                 Worker::RowLock(RowLock::open(pool, dialect, table, options)?)
             }
-            Form::Lease => {
+            ClaimStrategy::Lease => {
                 let options = LeaseOptions::default();
                 Worker::Lease(Lease::open(pool, dialect, table, options)?)
             }
-            Form::Advisory => {
+            ClaimStrategy::Advisory => {
                 let options = AdvisoryOptions {
                     keys: self.keys.clone(),
                     ..AdvisoryOptions::default()
@@ -158,13 +162,13 @@ impl Place {
 }
 
 enum Worker {
-    RowLock(RowLock<RealHost>),
-    Lease(Lease<RealHost>),
-    Advisory(Advisory<RealHost>),
+    RowLock(RowLock<LiveHost>),
+    Lease(Lease<LiveHost>),
+    Advisory(Advisory<LiveHost>),
 }
 
 impl Worker {
-    async fn round(&self, limit: u32, settlement: Settlement) -> Result<Round, ClaimError> {
+    async fn round(&self, limit: u32, settlement: Settlement) -> Result<RoundStats, ClaimError> {
         match self {
             Worker::RowLock(queue) => row_lock_round(queue, limit, &settlement).await,
             Worker::Lease(queue) => lease_round(queue, limit, &settlement).await,
@@ -173,19 +177,19 @@ impl Worker {
     }
 }
 
-async fn number(admin: &mut RealSession, sql: &str) -> i64 {
+async fn query_int(admin: &mut LiveSession, sql: &str) -> i64 {
     let reply = run(admin, sql).await;
     reply.scalar().and_then(Value::as_int).expect("a number")
 }
 
-fn settled_once(place: &Place) -> TestResult {
+fn settled_once(db: &TestDatabase) -> TestResult {
     block_on(async {
-        for form in place.forms() {
-            let table = place.table("once_job", ROWS, *form).await;
+        for form in db.strategies() {
+            let table = db.table("once_job", ROWS, *form).await;
             let table = table.processed_at("done_at");
             let mut workers = Vec::new();
             for i in 0..WORKERS {
-                let worker = place.worker(*form, table.clone(), &format!("w{i}"))?;
+                let worker = db.worker(*form, table.clone(), &format!("w{i}"))?;
                 workers.push(tokio::spawn(async move {
                     let (mut settled, mut empty) = (0, 0);
                     // Somebody else's keys or locks may leave a claim empty for a moment.
@@ -196,7 +200,7 @@ fn settled_once(place: &Place) -> TestResult {
                                 tokio::time::sleep(Duration::from_millis(5)).await;
                             }
                             Ok(round) => settled += round.settled,
-                            Err(error) if error.next() == Next::TryAgain => empty += 1,
+                            Err(error) if error.recovery() == Recovery::TryAgain => empty += 1,
                             Err(error) => panic!("{error}"),
                         }
                     }
@@ -207,9 +211,9 @@ fn settled_once(place: &Place) -> TestResult {
             for worker in workers {
                 settled += worker.await?;
             }
-            let mut admin = place.admin().await;
+            let mut admin = db.admin().await;
             let left = "SELECT count(*) FROM once_job WHERE done_at IS NULL";
-            assert_eq!(number(&mut admin, left).await, 0, "{form:?}: left over");
+            assert_eq!(query_int(&mut admin, left).await, 0, "{form:?}: left over");
             assert_eq!(
                 i64::from(settled),
                 ROWS,
@@ -220,18 +224,18 @@ fn settled_once(place: &Place) -> TestResult {
     })
 }
 
-fn dead_letters(place: &Place) -> TestResult {
+fn dead_letters(db: &TestDatabase) -> TestResult {
     block_on(async {
-        for form in place.forms() {
-            let table = place.table("grave_job", 2, *form).await;
-            let worker = place.worker(*form, table.dead_letter_table("grave_job_dead"), "w")?;
+        for form in db.strategies() {
+            let table = db.table("grave_job", 2, *form).await;
+            let worker = db.worker(*form, table.dead_letter_table("grave_job_dead"), "w")?;
             let round = worker.round(1, Settlement::DeadLetter).await?;
             assert_eq!((round.claimed, round.settled), (1, 1), "{form:?}");
-            let mut admin = place.admin().await;
+            let mut admin = db.admin().await;
             let dead = "SELECT count(*) FROM grave_job_dead WHERE body = 'job 1'";
-            assert_eq!(number(&mut admin, dead).await, 1, "{form:?}");
+            assert_eq!(query_int(&mut admin, dead).await, 1, "{form:?}");
             assert_eq!(
-                number(&mut admin, "SELECT count(*) FROM grave_job").await,
+                query_int(&mut admin, "SELECT count(*) FROM grave_job").await,
                 1
             );
         }
@@ -239,19 +243,19 @@ fn dead_letters(place: &Place) -> TestResult {
     })
 }
 
-fn late_holder(place: &Place) -> TestResult {
+fn late_holder(db: &TestDatabase) -> TestResult {
     block_on(async {
         for token in [TokenRule::Fenced, TokenRule::Expiry] {
-            let table = place.table("late_job", 1, Form::Lease).await;
+            let table = db.table("late_job", 1, ClaimStrategy::Lease).await;
             let options = LeaseOptions {
-                lease: LeaseLength::new(Duration::from_secs(1)),
-                without_keeper: true,
+                lease: LeaseDuration::new(Duration::from_secs(1)),
+                without_heartbeat: true,
                 token,
                 ..LeaseOptions::default()
             };
             let open = |name| {
                 let table = table.clone().retry_after("due");
-                Lease::open(place.pool(name), place.dialect, table, options.clone())
+                Lease::open(db.pool(name), db.dialect, table, options.clone())
             };
             let (a, b) = (open("a")?, open("b")?);
             let mut late = a.claim(1).await?.pop().expect("a row");
@@ -269,16 +273,16 @@ fn late_holder(place: &Place) -> TestResult {
     })
 }
 
-fn retries(place: &Place) -> TestResult {
+fn retries(db: &TestDatabase) -> TestResult {
     block_on(async {
-        for form in place.forms() {
-            let table = place.table("again_job", 1, *form).await;
-            let worker = place.worker(*form, table, "w")?;
+        for form in db.strategies() {
+            let table = db.table("again_job", 1, *form).await;
+            let worker = db.worker(*form, table, "w")?;
             for _ in 0..2 {
                 worker.round(1, Settlement::Retry).await?;
             }
-            let mut admin = place.admin().await;
-            let attempt = number(&mut admin, "SELECT attempt FROM again_job").await;
+            let mut admin = db.admin().await;
+            let attempt = query_int(&mut admin, "SELECT attempt FROM again_job").await;
             assert_eq!(attempt, 3, "{form:?}");
         }
         Ok(())
@@ -286,23 +290,23 @@ fn retries(place: &Place) -> TestResult {
 }
 
 /// While the head is in work nobody gets a row of the queue, not even one that was put in front.
-fn fifo(place: &Place) -> TestResult {
+fn fifo(db: &TestDatabase) -> TestResult {
     block_on(async {
-        let mut admin = place.admin().await;
-        let schema = (place.dialect == Dialect::Postgres).then_some("public");
+        let mut admin = db.admin().await;
+        let schema = (db.dialect == Dialect::Postgres).then_some("public");
         let qualified = |table: Table| match schema {
             Some(schema) => table.schema(schema),
             None => table,
         };
-        let table = qualified(place.table("line_job", 2, Form::Lease).await);
+        let table = qualified(db.table("line_job", 2, ClaimStrategy::Lease).await);
         let options = LeaseOptions {
             fifo: Some(FifoGuard::Lock),
-            without_keeper: true,
+            without_heartbeat: true,
             ..LeaseOptions::default()
         };
         let open = |name| {
-            let (pool, table) = (place.pool(name), table.clone());
-            Lease::open(pool, place.dialect, table, options.clone())
+            let (pool, table) = (db.pool(name), table.clone());
+            Lease::open(pool, db.dialect, table, options.clone())
         };
         let (a, b) = (open("a")?, open("b")?);
         let mut head = a.claim(5).await?.pop().expect("the head");
@@ -313,7 +317,7 @@ fn fifo(place: &Place) -> TestResult {
         let mut next = b.claim(5).await?.pop().expect("the next head");
         assert_eq!(next.job().id(), &Value::Int(0));
         next.ack().await?;
-        if place.dialect == Dialect::Sqlite {
+        if db.dialect == Dialect::Sqlite {
             return Ok(());
         }
         let mut guards = vec![FifoGuard::Lock];
@@ -321,14 +325,14 @@ fn fifo(place: &Place) -> TestResult {
             guards.push(FifoGuard::Counts);
         }
         for guard in guards {
-            let table = qualified(place.table("line_job", 2, Form::RowLock).await);
+            let table = qualified(db.table("line_job", 2, ClaimStrategy::RowLock).await);
             let options = RowLockOptions {
                 fifo: Some(guard),
                 ..RowLockOptions::default()
             };
             let open = |name| {
-                let (pool, table) = (place.pool(name), table.clone());
-                RowLock::open(pool, place.dialect, table, options.clone())
+                let (pool, table) = (db.pool(name), table.clone());
+                RowLock::open(pool, db.dialect, table, options.clone())
             };
             let (a, b) = (open("a")?, open("b")?);
             let batch = a.claim(5).await?.expect("the head");
@@ -337,33 +341,33 @@ fn fifo(place: &Place) -> TestResult {
             batch.settle_all(Settlement::Ack).await?;
             let next = b.claim(5).await?.expect("the next head");
             assert_eq!(next.jobs()[0].id(), &Value::Int(2));
-            next.give_back().await;
+            next.release().await;
             assert!(a.claim(1).await?.is_some(), "{guard:?}: free again");
         }
         Ok(())
     })
 }
 
-fn versions(place: &Place) -> TestResult {
+fn versions(db: &TestDatabase) -> TestResult {
     block_on(async {
-        for form in place.forms() {
-            check_server(&place.pool("w"), place.dialect, *form).await?;
+        for form in db.strategies() {
+            check_server(&db.pool("w"), db.dialect, *form).await?;
         }
         Ok(())
     })
 }
 
 /// Two rows of one key are never in work together; closing a queue gives its keys back.
-fn keys(place: &Place) -> TestResult {
+fn keys(db: &TestDatabase) -> TestResult {
     block_on(async {
-        let table = place.table("key_job", 2, Form::RowLock).await;
+        let table = db.table("key_job", 2, ClaimStrategy::RowLock).await;
         let table = table.advisory_lock("one key for all");
         let open = |name| {
             let options = AdvisoryOptions {
-                keys: place.keys.clone(),
+                keys: db.keys.clone(),
                 ..AdvisoryOptions::default()
             };
-            Advisory::open(place.pool(name), place.dialect, table.clone(), options)
+            Advisory::open(db.pool(name), db.dialect, table.clone(), options)
         };
         let (a, b) = (open("a")?, open("b")?);
         let mut first = a.claim(2).await?;

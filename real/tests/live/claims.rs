@@ -5,21 +5,21 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use rowlock_claims::claim::{
-    ClaimError, Handler, Job, Lease, LeaseLength, LeaseOptions, Mutation, Next, Pool, Round,
-    RowLock, RowLockOptions, Settlement, Table, TokenRule, lease_round, row_lock_round,
+    ClaimError, Handler, Job, Lease, LeaseDuration, LeaseOptions, Mutation, Pool, Recovery,
+    RoundStats, RowLock, RowLockOptions, Settlement, Table, TokenRule, lease_round, row_lock_round,
 };
 use rowlock_model::{Dialect, Host, Value};
-use rowlock_real::{RealHost, RealSession};
+use rowlock_real::{LiveHost, LiveSession};
 
-use crate::{Test, TestResult, block_on, run, session, shared};
+use crate::{Test, TestResult, block_on, run, session, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
     ("row_lock_workers_survive_kills", row_locks_and_kills),
     ("lease_workers_survive_kills", leases_and_kills),
-    ("an_overrun_lease_is_lost", overrun_lease),
+    ("an_overrun_lease_is_lost", expired_lease),
     ("a_token_may_repeat_within_a_second", repeated_token),
     ("dead_letters_move", dead_letters),
-    ("a_kept_lease_outlives_its_length", kept_lease),
+    ("a_kept_lease_outlives_its_length", renewed_lease),
 ];
 
 const WORKERS: usize = 4;
@@ -27,7 +27,7 @@ const ROWS: i64 = 80;
 const KILLS: u32 = 30;
 
 /// A fresh table of jobs, in which a trigger writes down every time that a row is finished.
-async fn jobs(admin: &mut RealSession, name: &str, rows: i64) -> Table {
+async fn create_job_table(admin: &mut LiveSession, name: &str, rows: i64) -> Table {
     for sql in [
         format!("DROP TABLE IF EXISTS {name}, {name}_finished"),
         format!(
@@ -55,16 +55,16 @@ async fn jobs(admin: &mut RealSession, name: &str, rows: i64) -> Table {
         .payload(["body"])
 }
 
-async fn number(admin: &mut RealSession, sql: &str) -> i64 {
+async fn query_int(admin: &mut LiveSession, sql: &str) -> i64 {
     let reply = run(admin, sql).await;
     reply.scalar().and_then(Value::as_int).expect("a number")
 }
 
-fn host(name: &str) -> RealHost {
-    RealHost::new(name, shared().target("postgres"))
+fn host(name: &str) -> LiveHost {
+    LiveHost::new(name, shared_server().target("postgres"))
 }
 
-fn open(name: &str, table: &Table, options: LeaseOptions) -> Lease<RealHost> {
+fn open(name: &str, table: &Table, options: LeaseOptions) -> Lease<LiveHost> {
     let table = table.clone().locked_until("locked_until");
     Lease::open(Pool::new(host(name), 2), Dialect::Postgres, table, options)
         .expect("the table is described")
@@ -72,13 +72,13 @@ fn open(name: &str, table: &Table, options: LeaseOptions) -> Lease<RealHost> {
 
 fn one_second() -> LeaseOptions {
     LeaseOptions {
-        lease: LeaseLength::new(Duration::from_secs(1)),
+        lease: LeaseDuration::new(Duration::from_secs(1)),
         ..LeaseOptions::default()
     }
 }
 
 /// Takes a little while, different for each job and attempt.
-struct Work(RealHost);
+struct Work(LiveHost);
 
 impl Handler for Work {
     async fn handle(&self, _job: &Job) -> Settlement {
@@ -97,7 +97,7 @@ async fn kill_backends(prefix: &'static str) -> u32 {
     );
     let mut killed = 0;
     while killed < KILLS {
-        killed += number(&mut admin, &sql).await as u32;
+        killed += query_int(&mut admin, &sql).await as u32;
         tokio::time::sleep(Duration::from_millis(7)).await;
     }
     killed
@@ -113,7 +113,7 @@ struct Totals {
 
 impl Totals {
     /// Adds a round; whether it found anything, or may have.
-    fn add(&self, round: Result<Round, ClaimError>) -> bool {
+    fn add(&self, round: Result<RoundStats, ClaimError>) -> bool {
         match round {
             Ok(round) => {
                 self.settled.fetch_add(round.settled, Ordering::Relaxed);
@@ -122,7 +122,7 @@ impl Totals {
                 round.claimed > 0
             }
             Err(error) => {
-                assert_ne!(error.next(), Next::GiveUp, "{error}");
+                assert_ne!(error.recovery(), Recovery::GiveUp, "{error}");
                 self.failed_claims.fetch_add(1, Ordering::Relaxed);
                 true
             }
@@ -131,13 +131,13 @@ impl Totals {
 }
 
 /// Waits until every row is finished, then checks that each was finished once.
-async fn every_row_once(admin: &mut RealSession, name: &str, totals: &Totals) {
+async fn assert_each_row_settled_once(admin: &mut LiveSession, name: &str, totals: &Totals) {
     let twice = format!(
         "SELECT count(*) FROM (SELECT id FROM {name}_finished GROUP BY id HAVING count(*) > 1) t"
     );
-    assert_eq!(number(admin, &twice).await, 0, "settled twice");
-    let finished = number(admin, &format!("SELECT count(*) FROM {name}_finished")).await;
-    let rows = number(admin, &format!("SELECT count(*) FROM {name}")).await;
+    assert_eq!(query_int(admin, &twice).await, 0, "settled twice");
+    let finished = query_int(admin, &format!("SELECT count(*) FROM {name}_finished")).await;
+    let rows = query_int(admin, &format!("SELECT count(*) FROM {name}")).await;
     assert_eq!(finished, rows, "lost");
     let settled = totals.settled.load(Ordering::Relaxed);
     assert!(i64::from(settled) <= rows, "believed to be settled twice");
@@ -150,15 +150,15 @@ async fn every_row_once(admin: &mut RealSession, name: &str, totals: &Totals) {
     println!("{name}: {rows} rows, {settled} settled, {unsure} perhaps, {failed} claims failed");
 }
 
-async fn left(admin: &mut RealSession, name: &str) -> i64 {
+async fn remaining_rows(admin: &mut LiveSession, name: &str) -> i64 {
     let sql = format!("SELECT count(*) FROM {name} WHERE done_at IS NULL");
-    number(admin, &sql).await
+    query_int(admin, &sql).await
 }
 
 fn row_locks_and_kills() -> TestResult {
     block_on(async {
         let mut admin = session().await;
-        let table = jobs(&mut admin, "locked_job", ROWS).await;
+        let table = create_job_table(&mut admin, "locked_job", ROWS).await;
         let (totals, stop) = (
             Arc::new(Totals::default()),
             Arc::new(AtomicBool::new(false)),
@@ -183,10 +183,10 @@ fn row_locks_and_kills() -> TestResult {
         for worker in workers {
             worker.await?;
         }
-        every_row_once(&mut admin, "locked_job", &totals).await;
+        assert_each_row_settled_once(&mut admin, "locked_job", &totals).await;
         // A crash spends no attempt.
         let attempts = "SELECT max(attempt) FROM locked_job";
-        assert_eq!(number(&mut admin, attempts).await, 1);
+        assert_eq!(query_int(&mut admin, attempts).await, 1);
         assert_eq!(killed, KILLS);
         Ok(())
     })
@@ -195,13 +195,13 @@ fn row_locks_and_kills() -> TestResult {
 /// Keeps rows coming until the kills are done, so that kills meet claims, handlers and settlements;
 /// waits until every row is finished, and stops the workers. How many backends were killed.
 async fn drain(
-    admin: &mut RealSession,
+    admin: &mut LiveSession,
     name: &str,
     killer: tokio::task::JoinHandle<u32>,
     stop: &AtomicBool,
 ) -> u32 {
     while !killer.is_finished() {
-        if left(admin, name).await < ROWS / 2 {
+        if remaining_rows(admin, name).await < ROWS / 2 {
             let more = format!(
                 "INSERT INTO {name} (id, body) SELECT (SELECT max(id) FROM {name}) + g, 'more' \
                  FROM generate_series(1, {ROWS}) g"
@@ -211,7 +211,7 @@ async fn drain(
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let killed = killer.await.expect("the killer does not fail");
-    while left(admin, name).await > 0 {
+    while remaining_rows(admin, name).await > 0 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     stop.store(true, Ordering::Relaxed);
@@ -221,7 +221,7 @@ async fn drain(
 fn leases_and_kills() -> TestResult {
     block_on(async {
         let mut admin = session().await;
-        let table = jobs(&mut admin, "leased_job", ROWS).await;
+        let table = create_job_table(&mut admin, "leased_job", ROWS).await;
         let (totals, stop) = (
             Arc::new(Totals::default()),
             Arc::new(AtomicBool::new(false)),
@@ -245,7 +245,7 @@ fn leases_and_kills() -> TestResult {
         for worker in workers {
             worker.await?;
         }
-        every_row_once(&mut admin, "leased_job", &totals).await;
+        assert_each_row_settled_once(&mut admin, "leased_job", &totals).await;
         assert_eq!(killed, KILLS);
         Ok(())
     })
@@ -253,7 +253,7 @@ fn leases_and_kills() -> TestResult {
 
 /// Two holders of one row, the first one late. With a token its settlement is refused; without one
 /// it takes effect.
-fn overrun_lease() -> TestResult {
+fn expired_lease() -> TestResult {
     block_on(async {
         let mut admin = session().await;
         for (mutation, first, finished) in [
@@ -261,9 +261,9 @@ fn overrun_lease() -> TestResult {
             (Some(Mutation::SettleWithoutToken), Ok(()), 2),
         ] {
             for token in [TokenRule::Fenced, TokenRule::Expiry] {
-                let table = jobs(&mut admin, "late_job", 1).await;
+                let table = create_job_table(&mut admin, "late_job", 1).await;
                 let options = LeaseOptions {
-                    without_keeper: true,
+                    without_heartbeat: true,
                     mutation,
                     token,
                     ..one_second()
@@ -280,7 +280,7 @@ fn overrun_lease() -> TestResult {
                 assert_eq!(late.ack().await, first);
                 taken.ack().await?;
                 let sql = "SELECT count(*) FROM late_job_finished";
-                assert_eq!(number(&mut admin, sql).await, finished);
+                assert_eq!(query_int(&mut admin, sql).await, finished);
             }
         }
         Ok(())
@@ -296,7 +296,7 @@ fn repeated_token() -> TestResult {
             (TokenRule::Expiry, Ok(())),
             (TokenRule::Fenced, Err(ClaimError::LeaseLost)),
         ] {
-            let table = jobs(&mut admin, "repeated_job", 1).await;
+            let table = create_job_table(&mut admin, "repeated_job", 1).await;
             let options = LeaseOptions {
                 token,
                 ..LeaseOptions::default()
@@ -327,7 +327,7 @@ fn dead_letters() -> TestResult {
         let mut admin = session().await;
         run(&mut admin, "DROP TABLE IF EXISTS buried_job").await;
         run(&mut admin, "CREATE TABLE buried_job (id bigint, body text)").await;
-        let table = jobs(&mut admin, "hopeless_job", 2).await;
+        let table = create_job_table(&mut admin, "hopeless_job", 2).await;
         let table = table.dead_letter_table("buried_job");
         let pool = Pool::new(host("locker"), 1);
         let options = RowLockOptions::default();
@@ -338,20 +338,20 @@ fn dead_letters() -> TestResult {
         let mut delivery = queue.claim(1).await?.pop().expect("a row");
         delivery.settle(Settlement::DeadLetter).await?;
         let sql = "SELECT count(*) FROM buried_job WHERE body LIKE 'job %'";
-        assert_eq!(number(&mut admin, sql).await, 2);
+        assert_eq!(query_int(&mut admin, sql).await, 2);
         assert_eq!(
-            number(&mut admin, "SELECT count(*) FROM hopeless_job").await,
+            query_int(&mut admin, "SELECT count(*) FROM hopeless_job").await,
             0
         );
         Ok(())
     })
 }
 
-fn kept_lease() -> TestResult {
+fn renewed_lease() -> TestResult {
     block_on(async {
         let mut admin = session().await;
         for token in [TokenRule::Fenced, TokenRule::Expiry] {
-            let table = jobs(&mut admin, "kept_job", 1).await;
+            let table = create_job_table(&mut admin, "kept_job", 1).await;
             let options = LeaseOptions {
                 token,
                 ..one_second()

@@ -18,14 +18,14 @@ pub(crate) const TESTS: &[Test] = &[
         "failed_transactions_refuse_until_their_end",
         failed_transaction,
     ),
-    ("cancelled_statements", cancelled),
+    ("cancelled_statements", canceled),
     ("killed_sessions_are_lost", killed),
     ("positions_are_byte_offsets", positions),
     ("several_statements_in_one_are_refused", several_statements),
 ];
 
-async fn refused(session: &mut impl Session, sql: &str) -> DbError {
-    match session.exec(sql, &[]).await {
+async fn expect_error(session: &mut impl Session, sql: &str) -> DbError {
+    match session.execute(sql, &[]).await {
         Ok(reply) => panic!("{sql} succeeded: {reply:?}"),
         Err(error) => error,
     }
@@ -36,7 +36,7 @@ fn unique_violation() -> TestResult {
         let mut session = session().await;
         run(&mut session, "CREATE TEMP TABLE t (id int PRIMARY KEY)").await;
         run(&mut session, "INSERT INTO t VALUES (1)").await;
-        let by_text = refused(&mut session, "INSERT INTO t VALUES (1)").await;
+        let by_text = expect_error(&mut session, "INSERT INTO t VALUES (1)").await;
         assert_eq!(by_text.class, ErrorClass::Unique);
         assert_eq!(&*by_text.code, "23505");
         assert_eq!(
@@ -49,7 +49,7 @@ fn unique_violation() -> TestResult {
         );
         assert_eq!(by_text.constraint.as_deref(), Some("t_pkey"));
         let prepared = session
-            .exec("INSERT INTO t VALUES ($1)", &[Value::Int(1)])
+            .execute("INSERT INTO t VALUES ($1)", &[Value::Int(1)])
             .await
             .expect_err("the key exists");
         assert_eq!(prepared, by_text);
@@ -75,7 +75,7 @@ fn constraints() -> TestResult {
                 Some("t_parent_fkey"),
             ),
         ] {
-            let error = refused(&mut session, sql).await;
+            let error = expect_error(&mut session, sql).await;
             assert_eq!(error.class, ErrorClass::Constraint, "{sql}");
             assert_eq!(&*error.code, code, "{sql}");
             assert_eq!(error.constraint.as_deref(), constraint, "{sql}");
@@ -90,7 +90,7 @@ fn contention() -> TestResult {
         run(&mut a, "BEGIN").await;
         run(&mut a, "SELECT pg_advisory_xact_lock(1001)").await;
         run(&mut b, "SET lock_timeout = '20ms'").await;
-        let error = refused(&mut b, "SELECT pg_advisory_lock(1001)").await;
+        let error = expect_error(&mut b, "SELECT pg_advisory_lock(1001)").await;
         assert_eq!(
             (&*error.code, error.class),
             ("55P03", ErrorClass::Contention)
@@ -100,7 +100,7 @@ fn contention() -> TestResult {
         run(&mut a, "COMMIT").await;
         run(&mut a, "BEGIN").await;
         run(&mut a, "LOCK TABLE contended").await;
-        let error = refused(&mut b, "SELECT * FROM contended FOR UPDATE NOWAIT").await;
+        let error = expect_error(&mut b, "SELECT * FROM contended FOR UPDATE NOWAIT").await;
         assert_eq!(
             (&*error.code, error.class),
             ("55P03", ErrorClass::Contention)
@@ -119,7 +119,7 @@ fn serialization_failure() -> TestResult {
         run(&mut b, "BEGIN ISOLATION LEVEL REPEATABLE READ").await;
         run(&mut b, "SELECT n FROM counted").await;
         run(&mut a, "UPDATE counted SET n = 1").await;
-        let error = refused(&mut b, "UPDATE counted SET n = 2").await;
+        let error = expect_error(&mut b, "UPDATE counted SET n = 2").await;
         assert_eq!(
             (&*error.code, error.class),
             ("40001", ErrorClass::Serialization)
@@ -134,10 +134,10 @@ fn failed_transaction() -> TestResult {
     block_on(async {
         let mut session = session().await;
         run(&mut session, "BEGIN").await;
-        refused(&mut session, "SELECT * FROM no_such_table").await;
+        expect_error(&mut session, "SELECT * FROM no_such_table").await;
         for args in [&[][..], &[Value::Int(1)]] {
             let error = session
-                .exec("SELECT $1::int8", args)
+                .execute("SELECT $1::int8", args)
                 .await
                 .expect_err("the transaction has failed");
             assert_eq!(&*error.code, "25P02");
@@ -149,11 +149,11 @@ fn failed_transaction() -> TestResult {
     })
 }
 
-fn cancelled() -> TestResult {
+fn canceled() -> TestResult {
     block_on(async {
         let mut session = session().await;
         run(&mut session, "SET statement_timeout = '20ms'").await;
-        let error = refused(&mut session, "SELECT pg_sleep(60)").await;
+        let error = expect_error(&mut session, "SELECT pg_sleep(60)").await;
         assert_eq!(
             (&*error.code, error.class),
             ("57014", ErrorClass::Cancelled)
@@ -168,7 +168,7 @@ fn killed() -> TestResult {
         run(&mut idle, "BEGIN").await;
         let (idle_pid, busy_pid) = (idle.backend(), busy.backend());
         let sleeping = tokio::spawn(async move {
-            let error = refused(&mut busy, "SELECT pg_sleep(60)").await;
+            let error = expect_error(&mut busy, "SELECT pg_sleep(60)").await;
             (busy, error)
         });
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -180,7 +180,7 @@ fn killed() -> TestResult {
             .await;
         }
         let (mut busy, while_busy) = sleeping.await?;
-        let while_idle = refused(&mut idle, "SELECT 1").await;
+        let while_idle = expect_error(&mut idle, "SELECT 1").await;
         for error in [while_busy, while_idle] {
             assert_eq!(
                 (&*error.code, error.class),
@@ -188,10 +188,10 @@ fn killed() -> TestResult {
             );
         }
         for session in [&mut idle, &mut busy] {
-            let error = refused(session, "SELECT 1").await;
+            let error = expect_error(session, "SELECT 1").await;
             assert_eq!(error.class, ErrorClass::ConnectionLost);
             assert_eq!(
-                session.batch("SELECT 1").await.map_err(|e| e.class),
+                session.batch_execute("SELECT 1").await.map_err(|e| e.class),
                 Err(error.class)
             );
         }
@@ -202,9 +202,9 @@ fn killed() -> TestResult {
 fn several_statements() -> TestResult {
     block_on(async {
         let mut session = session().await;
-        let error = refused(&mut session, "CREATE TEMP TABLE t (); SELECT 1").await;
+        let error = expect_error(&mut session, "CREATE TEMP TABLE t (); SELECT 1").await;
         assert_eq!(&*error.code, "42601");
-        refused(&mut session, "SELECT * FROM t").await;
+        expect_error(&mut session, "SELECT * FROM t").await;
         run(&mut session, "SELECT 1;").await;
         let function =
             "CREATE FUNCTION pg_temp.two() RETURNS int BEGIN ATOMIC SELECT 1; SELECT 2; END";
@@ -217,7 +217,7 @@ fn positions() -> TestResult {
     block_on(async {
         let mut session = session().await;
         let sql = "SELECT 'ä', no_such_column";
-        let error = refused(&mut session, sql).await;
+        let error = expect_error(&mut session, sql).await;
         let position = error.position.expect("the server points at the name");
         assert!(sql[position..].starts_with("no_such_column"));
         assert_eq!(error.class, ErrorClass::Invalid);

@@ -2,19 +2,19 @@
 
 use rowlock_claims::guard::{Deadline, Guard, GuardError, GuardOptions, Key};
 use rowlock_model::Value;
-use rowlock_real::{RealHost, RealSession};
+use rowlock_real::{LiveHost, LiveSession};
 
-use crate::{Test, TestResult, block_on, run, session, shared};
+use crate::{Test, TestResult, block_on, run, session, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
-    ("guard_excludes_and_times_out", excludes),
-    ("guard_proofs_count_nothing", proofs),
-    ("guard_notices_an_ended_backend", ended),
-    ("guard_keeps_nothing_when_cancelled", cancelled),
+    ("guard_excludes_and_times_out", mutual_exclusion),
+    ("guard_proofs_count_nothing", ownership_checks),
+    ("guard_notices_an_ended_backend", terminated_backend),
+    ("guard_keeps_nothing_when_cancelled", canceled),
 ];
 
-fn host() -> RealHost {
-    RealHost::new("guard", shared().target("postgres"))
+fn host() -> LiveHost {
+    LiveHost::new("guard", shared_server().target("postgres"))
 }
 
 fn options(seconds: f64) -> GuardOptions {
@@ -24,8 +24,8 @@ fn options(seconds: f64) -> GuardOptions {
     }
 }
 
-async fn holders(admin: &mut RealSession, id: &str) -> i64 {
-    let (high, low) = Key::of(id).halves();
+async fn holders(admin: &mut LiveSession, id: &str) -> i64 {
+    let (high, low) = Key::from_id(id).halves();
     let sql = format!(
         "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND granted \
          AND classid = {high} AND objid = {low} AND objsubid = 1"
@@ -35,8 +35,8 @@ async fn holders(admin: &mut RealSession, id: &str) -> i64 {
 }
 
 /// Ends the backend that holds the guard.
-async fn end_holder(admin: &mut RealSession, id: &str) {
-    let (high, low) = Key::of(id).halves();
+async fn terminate_holder(admin: &mut LiveSession, id: &str) {
+    let (high, low) = Key::from_id(id).halves();
     let sql = format!(
         "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND granted \
          AND classid = {high} AND objid = {low} AND objsubid = 1"
@@ -44,7 +44,7 @@ async fn end_holder(admin: &mut RealSession, id: &str) {
     assert_eq!(run(admin, &sql).await.rows.len(), 1);
 }
 
-fn excludes() -> TestResult {
+fn mutual_exclusion() -> TestResult {
     block_on(async {
         let host = host();
         let mut first = Guard::acquire(&host, "excludes", options(5.0)).await?;
@@ -67,7 +67,7 @@ fn excludes() -> TestResult {
     })
 }
 
-fn proofs() -> TestResult {
+fn ownership_checks() -> TestResult {
     block_on(async {
         let (host, mut admin) = (host(), session().await);
         let mut guard = Guard::acquire(&host, "proofs", options(5.0)).await?;
@@ -90,11 +90,11 @@ fn proofs() -> TestResult {
     })
 }
 
-fn ended() -> TestResult {
+fn terminated_backend() -> TestResult {
     block_on(async {
         let (host, mut admin) = (host(), session().await);
         let mut guard = Guard::acquire(&host, "ended", options(5.0)).await?;
-        end_holder(&mut admin, "ended").await;
+        terminate_holder(&mut admin, "ended").await;
         let proof = guard.require_ownership(&host).await;
         assert!(matches!(proof, Err(GuardError::Ownership(_))), "{proof:?}");
         let release = guard.release(&host).await;
@@ -103,7 +103,7 @@ fn ended() -> TestResult {
             "{release:?}"
         );
         let mut guard = Guard::acquire(&host, "ended", options(5.0)).await?;
-        end_holder(&mut admin, "ended").await;
+        terminate_holder(&mut admin, "ended").await;
         let release = guard.release(&host).await;
         assert!(
             matches!(release, Err(GuardError::Release(_))),
@@ -118,7 +118,7 @@ fn ended() -> TestResult {
     })
 }
 
-fn cancelled() -> TestResult {
+fn canceled() -> TestResult {
     block_on(async {
         let (host, mut admin) = (host(), session().await);
         let mut holder = Guard::acquire(&host, "cancelled", options(5.0)).await?;

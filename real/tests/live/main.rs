@@ -26,9 +26,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use libtest_mimic::{Arguments, Failed, Trial};
 use needs::needs;
 use needs_pooler::needs_pooler;
-use rowlock_model::{Dialect, Host, Reply, Session};
-use rowlock_real::server::{self, Flavour, PostgresServer};
-use rowlock_real::{DeadlockTimeouts, RealHost, RealSession, RealStage};
+use rowlock_model::{Dialect, Host, QueryResult, Session};
+use rowlock_real::server::{self, Flavor, PostgresServer};
+use rowlock_real::{DeadlockTimeouts, LiveHarness, LiveHost, LiveSession};
 
 /// The result of a test.
 type TestResult = Result<(), Failed>;
@@ -68,13 +68,13 @@ fn main() {
     for (name, test) in sqlite::TESTS {
         trials.push(Trial::test(format!("sqlite::{name}"), test));
     }
-    for flavour in [Flavour::MariaDb, Flavour::MySql] {
-        let (dialect, folder) = match flavour {
-            Flavour::MariaDb => (Dialect::MariaDb, "mariadb"),
-            Flavour::MySql => (Dialect::MySql, "mysql"),
+    for flavor in [Flavor::MariaDb, Flavor::MySql] {
+        let (dialect, folder) = match flavor {
+            Flavor::MariaDb => (Dialect::MariaDb, "mariadb"),
+            Flavor::MySql => (Dialect::MySql, "mysql"),
         };
         for (name, test) in [mariadb::TESTS, mysql_stage::TESTS].concat() {
-            let trial = Trial::test(format!("{folder}::{name}"), move || test(flavour));
+            let trial = Trial::test(format!("{folder}::{name}"), move || test(flavor));
             trials.push(needs(trial, dialect, &found));
         }
     }
@@ -85,7 +85,7 @@ fn main() {
         (Dialect::Sqlite, "sqlite"),
     ] {
         for (name, test) in claim_forms::TESTS {
-            let run = move || test(&claim_forms::place(dialect, name));
+            let run = move || test(&claim_forms::test_database(dialect, name));
             let trial = Trial::test(format!("{folder}::{name}"), run);
             trials.push(match dialect {
                 Dialect::Sqlite => trial,
@@ -106,7 +106,10 @@ fn main() {
             _ => needs(trial, dialect, &found),
         });
     }
-    let trial = Trial::test("postgres::soak_notices_a_mistake", soak::notices_a_mistake);
+    let trial = Trial::test(
+        "postgres::soak_notices_a_mistake",
+        soak::detects_injected_bug,
+    );
     trials.push(needs(trial, Dialect::Postgres, &found));
     trials.push(Trial::test(
         "sqlite::two_processes_on_one_file",
@@ -123,7 +126,7 @@ fn main() {
 static SHARED: Mutex<Option<Arc<PostgresServer>>> = Mutex::new(None);
 
 /// The server that these tests share.
-fn shared() -> Arc<PostgresServer> {
+fn shared_server() -> Arc<PostgresServer> {
     let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
     let server = shared.get_or_insert_with(|| {
         let server = PostgresServer::start().expect("a throwaway server starts");
@@ -140,25 +143,26 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// A session in the database `postgres` of the shared server. Tests there use temporary tables.
-async fn session() -> RealSession {
-    RealHost::new("test", shared().target("postgres"))
+async fn session() -> LiveSession {
+    LiveHost::new("test", shared_server().target("postgres"))
         .connect()
         .await
         .expect("the shared server accepts sessions")
 }
 
 /// Runs a statement that must succeed.
-async fn run(session: &mut RealSession, sql: &str) -> Reply {
-    match session.exec(sql, &[]).await {
+async fn run(session: &mut LiveSession, sql: &str) -> QueryResult {
+    match session.execute(sql, &[]).await {
         Ok(reply) => reply,
         Err(error) => panic!("{sql}: {error}"),
     }
 }
 
 /// A stage with an empty database of its own.
-fn stage(setup: &str) -> RealStage {
-    use rowlock_scenarios::harness::Stage;
-    let mut stage = RealStage::on_server(shared(), DeadlockTimeouts::default()).expect("a stage");
+fn new_harness(setup: &str) -> LiveHarness {
+    use rowlock_scenarios::harness::Harness;
+    let mut stage =
+        LiveHarness::on_server(shared_server(), DeadlockTimeouts::default()).expect("a stage");
     stage.reset(&[setup.to_owned()]).expect("an empty database");
     stage
 }

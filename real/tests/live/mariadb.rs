@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, Mutex};
 
-use rowlock_model::{Dialect, ErrorClass, Host, Reply, Session, TransactionStatus, Value};
-use rowlock_real::server::{Flavour, MySqlServer};
-use rowlock_real::{MySqlTarget, RealHost, RealSession};
+use rowlock_model::{Dialect, ErrorClass, Host, QueryResult, Session, TransactionStatus, Value};
+use rowlock_real::server::{Flavor, MySqlServer};
+use rowlock_real::{LiveHost, LiveSession, MySqlTarget};
 
 use crate::{TestResult, block_on};
 
 /// A named test on a server of either flavour.
-type Test = (&'static str, fn(Flavour) -> TestResult);
+type Test = (&'static str, fn(Flavor) -> TestResult);
 
 pub(crate) const TESTS: &[Test] = &[
     ("values_of_every_type", values),
@@ -20,7 +20,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("a_dropped_server_is_gone", dropped),
 ];
 
-static SERVERS: Mutex<Vec<(Flavour, Arc<MySqlServer>)>> = Mutex::new(Vec::new());
+static SERVERS: Mutex<Vec<(Flavor, Arc<MySqlServer>)>> = Mutex::new(Vec::new());
 
 /// Stops the shared servers.
 pub(crate) fn stop_servers() {
@@ -28,59 +28,59 @@ pub(crate) fn stop_servers() {
 }
 
 /// The shared server of a flavour.
-fn server(flavour: Flavour) -> Arc<MySqlServer> {
+fn server(flavor: Flavor) -> Arc<MySqlServer> {
     let mut servers = SERVERS.lock().unwrap_or_else(|e| e.into_inner());
-    if let Some((_, server)) = servers.iter().find(|(f, _)| *f == flavour) {
+    if let Some((_, server)) = servers.iter().find(|(f, _)| *f == flavor) {
         return Arc::clone(server);
     }
-    let server = Arc::new(MySqlServer::start(flavour).expect("a throwaway server starts"));
-    servers.push((flavour, Arc::clone(&server)));
+    let server = Arc::new(MySqlServer::start(flavor).expect("a throwaway server starts"));
+    servers.push((flavor, Arc::clone(&server)));
     server
 }
 
 /// A session in the database `name`, which it creates anew.
-async fn session(flavour: Flavour, name: &str) -> RealSession {
-    let server = server(flavour);
-    let mut admin = RealHost::new("test", server.target())
+async fn session(flavor: Flavor, name: &str) -> LiveSession {
+    let server = server(flavor);
+    let mut admin = LiveHost::new("test", server.target())
         .connect()
         .await
         .expect("a session");
     run(&mut admin, &format!("DROP DATABASE IF EXISTS {name}")).await;
     run(&mut admin, &format!("CREATE DATABASE {name}")).await;
-    another(flavour, name).await
+    connect_to(flavor, name).await
 }
 
 /// Creates the database `name` anew.
-pub(crate) async fn fresh(flavour: Flavour, name: &str) {
-    drop(session(flavour, name).await);
+pub(crate) async fn recreate_database(flavor: Flavor, name: &str) {
+    drop(session(flavor, name).await);
 }
 
 /// Where the database `name` is.
-pub(crate) fn target(flavour: Flavour, name: &str) -> MySqlTarget {
-    server(flavour).target().with_database(name)
+pub(crate) fn target(flavor: Flavor, name: &str) -> MySqlTarget {
+    server(flavor).target().with_database(name)
 }
 
 /// The socket of the shared server.
-pub(crate) fn socket(flavour: Flavour) -> std::path::PathBuf {
-    server(flavour).directory().join("s")
+pub(crate) fn socket(flavor: Flavor) -> std::path::PathBuf {
+    server(flavor).directory().join("s")
 }
 
-async fn another(flavour: Flavour, name: &str) -> RealSession {
-    let target = server(flavour).target().with_database(name);
-    RealHost::new("test", target)
+async fn connect_to(flavor: Flavor, name: &str) -> LiveSession {
+    let target = server(flavor).target().with_database(name);
+    LiveHost::new("test", target)
         .connect()
         .await
         .expect("a session")
 }
 
-async fn run(session: &mut RealSession, sql: &str) -> Reply {
-    match session.exec(sql, &[]).await {
+async fn run(session: &mut LiveSession, sql: &str) -> QueryResult {
+    match session.execute(sql, &[]).await {
         Ok(reply) => reply,
         Err(error) => panic!("{sql}: {error}"),
     }
 }
 
-fn values(flavour: Flavour) -> TestResult {
+fn values(flavor: Flavor) -> TestResult {
     /// Type, literal, name, value as it prints.
     const VALUES: &[(&str, &str, &str, &str)] = &[
         ("TINYINT", "-1", "tinyint", "-1"),
@@ -120,13 +120,13 @@ fn values(flavour: Flavour) -> TestResult {
         ("INT", "NULL", "int", "NULL"),
     ];
     block_on(async {
-        let mut session = session(flavour, "vals").await;
+        let mut session = session(flavor, "vals").await;
         for (declared, literal, name, printed) in VALUES {
             run(&mut session, &format!("CREATE TABLE v (v {declared})")).await;
             run(&mut session, &format!("INSERT INTO v VALUES ({literal})")).await;
             let text = run(&mut session, "SELECT v FROM v").await;
             let binary = session
-                .exec("SELECT v FROM v WHERE ? = 1", &[Value::Int(1)])
+                .execute("SELECT v FROM v WHERE ? = 1", &[Value::Int(1)])
                 .await?;
             assert_eq!(&*text.columns[0].type_name, *name, "{declared}");
             if *declared != "TIME" {
@@ -140,9 +140,9 @@ fn values(flavour: Flavour) -> TestResult {
     })
 }
 
-fn tags(flavour: Flavour) -> TestResult {
+fn tags(flavor: Flavor) -> TestResult {
     block_on(async {
-        let mut session = session(flavour, "tags").await;
+        let mut session = session(flavor, "tags").await;
         for (sql, tag, affected) in [
             (
                 "CREATE TABLE t (id INT PRIMARY KEY, n INT)",
@@ -162,15 +162,15 @@ fn tags(flavour: Flavour) -> TestResult {
             assert_eq!((&*reply.tag, reply.affected), (tag, affected), "{sql}");
             assert!(reply.columns.is_empty());
         }
-        let target = server(flavour).target().with_database("tags");
-        let mut matching = RealHost::new("test", target.with_found_rows(true))
+        let target = server(flavor).target().with_database("tags");
+        let mut matching = LiveHost::new("test", target.with_found_rows(true))
             .connect()
             .await?;
         let reply = run(&mut matching, "UPDATE t SET n = 1").await;
         assert_eq!(reply.affected, 1, "one row is left, and it matches");
         let text = run(&mut session, "SELECT id, n FROM t WHERE id = 7").await;
         let binary = session
-            .exec("SELECT id, n FROM t WHERE id = ?", &[Value::Int(7)])
+            .execute("SELECT id, n FROM t WHERE id = ?", &[Value::Int(7)])
             .await?;
         assert_eq!(&*text.columns[1].name, "n");
         assert_eq!(text, binary);
@@ -178,7 +178,7 @@ fn tags(flavour: Flavour) -> TestResult {
     })
 }
 
-fn arguments(flavour: Flavour) -> TestResult {
+fn arguments(flavor: Flavor) -> TestResult {
     let decimal: rust_decimal::Decimal = "1.10".parse()?;
     let values = [
         ("BIGINT", Value::Int(-1)),
@@ -191,11 +191,11 @@ fn arguments(flavour: Flavour) -> TestResult {
         ("INT", Value::Null),
     ];
     block_on(async {
-        let mut session = session(flavour, "args").await;
+        let mut session = session(flavor, "args").await;
         for (declared, value) in values {
             run(&mut session, &format!("CREATE TABLE v (v {declared})")).await;
             session
-                .exec("INSERT INTO v VALUES (?)", std::slice::from_ref(&value))
+                .execute("INSERT INTO v VALUES (?)", std::slice::from_ref(&value))
                 .await?;
             let reply = run(&mut session, "SELECT v FROM v").await;
             assert_eq!(reply.scalar(), Some(&value), "{declared}");
@@ -205,13 +205,13 @@ fn arguments(flavour: Flavour) -> TestResult {
     })
 }
 
-fn errors(flavour: Flavour) -> TestResult {
+fn errors(flavor: Flavor) -> TestResult {
     block_on(async {
-        let mut a = session(flavour, "errs").await;
-        let mut b = another(flavour, "errs").await;
+        let mut a = session(flavor, "errs").await;
+        let mut b = connect_to(flavor, "errs").await;
         assert_eq!(
             a.dialect(),
-            if flavour == Flavour::MariaDb {
+            if flavor == Flavor::MariaDb {
                 Dialect::MariaDb
             } else {
                 Dialect::MySql
@@ -234,51 +234,54 @@ fn errors(flavour: Flavour) -> TestResult {
             ("SELEC", "1064", ErrorClass::Invalid),
             ("SELECT 1; SELECT 2", "1064", ErrorClass::Invalid),
         ] {
-            let error = a.exec(sql, &[]).await.expect_err(sql);
+            let error = a.execute(sql, &[]).await.expect_err(sql);
             assert_eq!((&*error.code, error.class), (code, class), "{sql}");
         }
         run(&mut a, "BEGIN").await;
         run(&mut a, "SELECT * FROM t WHERE id = 1 FOR UPDATE").await;
         let nowait = b
-            .exec("SELECT * FROM t WHERE id = 1 FOR UPDATE NOWAIT", &[])
+            .execute("SELECT * FROM t WHERE id = 1 FOR UPDATE NOWAIT", &[])
             .await;
         assert_eq!(nowait.map_err(|e| e.class), Err(ErrorClass::Contention));
         run(&mut b, "SET innodb_lock_wait_timeout = 1").await;
-        let error = b.exec("UPDATE t SET n = 1", &[]).await.expect_err("locked");
+        let error = b
+            .execute("UPDATE t SET n = 1", &[])
+            .await
+            .expect_err("locked");
         assert_eq!(
             (&*error.code, error.class),
             ("1205", ErrorClass::Contention)
         );
         run(&mut b, &format!("KILL {}", a.backend())).await;
-        let error = a.exec("COMMIT", &[]).await.expect_err("killed");
+        let error = a.execute("COMMIT", &[]).await.expect_err("killed");
         assert_eq!(error.class, ErrorClass::ConnectionLost);
         Ok(())
     })
 }
 
-fn scripts(flavour: Flavour) -> TestResult {
+fn scripts(flavor: Flavor) -> TestResult {
     block_on(async {
-        let mut session = session(flavour, "scripts").await;
+        let mut session = session(flavor, "scripts").await;
         let batch = session
-            .batch("CREATE TABLE t (id INT PRIMARY KEY); BEGIN; SELECT 1")
+            .batch_execute("CREATE TABLE t (id INT PRIMARY KEY); BEGIN; SELECT 1")
             .await?;
         let tags: Vec<&str> = batch.replies.iter().map(|r| &*r.tag).collect();
         assert_eq!(tags, ["CREATE TABLE", "BEGIN", "SELECT"]);
         assert_eq!(batch.status, TransactionStatus::InTransaction);
         let batch = session
-            .batch("INSERT INTO t VALUES (1); INSERT INTO t VALUES (1); SELECT 1")
+            .batch_execute("INSERT INTO t VALUES (1); INSERT INTO t VALUES (1); SELECT 1")
             .await?;
         assert_eq!(batch.replies.len(), 1);
         assert_eq!(batch.error.map(|e| e.class), Some(ErrorClass::Unique));
         assert_eq!(batch.status, TransactionStatus::InTransaction);
-        let batch = session.batch("COMMIT").await?;
+        let batch = session.batch_execute("COMMIT").await?;
         assert_eq!(batch.status, TransactionStatus::Idle);
         Ok(())
     })
 }
 
-fn dropped(flavour: Flavour) -> TestResult {
-    let server = MySqlServer::start(flavour)?;
+fn dropped(flavor: Flavor) -> TestResult {
+    let server = MySqlServer::start(flavor)?;
     let directory = server.directory().to_owned();
     let pid = std::fs::read_to_string(directory.join("pid"))?;
     drop(server);

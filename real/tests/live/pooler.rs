@@ -10,28 +10,28 @@ use rowlock_claims::claim::{
 use rowlock_claims::guard::{Deadline, Guard, GuardError, GuardOptions};
 use rowlock_model::{Dialect, Host, Value};
 use rowlock_real::server::PgBouncer;
-use rowlock_real::{DeadlockTimeouts, RealHost, RealStage};
-use rowlock_scenarios::replay::{Conclusion, Script, replay};
+use rowlock_real::{DeadlockTimeouts, LiveHarness, LiveHost};
+use rowlock_scenarios::replay::{Conclusion, ReplaySource, replay};
 use rowlock_scenarios::scenario::Scenario;
 use rowlock_scenarios::schedule::ScheduleFile;
 use rowlock_scenarios::source::Source;
 
-use crate::{Test, TestResult, block_on, run, session, shared};
+use crate::{Test, TestResult, block_on, run, session, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
     ("pooler_shares_advisory_claims", advisory),
-    ("pooler_leaves_row_locks_and_leases_alone", others),
+    ("pooler_leaves_row_locks_and_leases_alone", other_strategies),
     ("pooler_shares_the_guard", shared_guard),
     ("pooler_makes_the_guard_fail_closed", guard_fails_closed),
     ("pooler_takes_schedules", schedules),
 ];
 
 fn pooler(size: u8) -> PgBouncer {
-    PgBouncer::start(shared(), size, "").expect("a throwaway pooler starts")
+    PgBouncer::start(shared_server(), size, "").expect("a throwaway pooler starts")
 }
 
-fn host(pooler: &PgBouncer, name: &str) -> RealHost {
-    RealHost::new(name, pooler.target("postgres"))
+fn host(pooler: &PgBouncer, name: &str) -> LiveHost {
+    LiveHost::new(name, pooler.target("postgres"))
 }
 
 async fn table(name: &str) -> Table {
@@ -56,7 +56,7 @@ fn advisory() -> TestResult {
         let pooler = pooler(1);
         for both in [false, true] {
             let host = |name: &str| match both {
-                false => RealHost::new(name, shared().target("postgres")),
+                false => LiveHost::new(name, shared_server().target("postgres")),
                 true => host(&pooler, name),
             };
             let table = table("pooled_job").await.advisory_lock("pooled-{id}");
@@ -92,7 +92,7 @@ fn advisory() -> TestResult {
 }
 
 /// The other forms keep nothing in a session between two transactions.
-fn others() -> TestResult {
+fn other_strategies() -> TestResult {
     block_on(async {
         let pooler = pooler(2);
         let table = table("pooled_other").await;
@@ -152,7 +152,7 @@ fn guard_fails_closed() -> TestResult {
     block_on(async {
         let pooler = pooler(2);
         let host = host(&pooler, "guard");
-        for proves in [true, false] {
+        for checks_ownership in [true, false] {
             let mut guard = Guard::acquire(&host, "moved", options()).await?;
             // The connection on which the lock was taken is the one that was idle last.
             let mut other = host.connect().await?;
@@ -164,7 +164,7 @@ fn guard_fails_closed() -> TestResult {
                 has_it >= Some(1),
                 "the other client was given its connection"
             );
-            if proves {
+            if checks_ownership {
                 let proof = guard.require_ownership(&host).await;
                 assert!(matches!(proof, Err(GuardError::Ownership(_))), "{proof:?}");
             }
@@ -190,10 +190,10 @@ fn schedules() -> TestResult {
     );
     let scenario = Scenario::parse(Source::new(file, std::fs::read_to_string(file)?))
         .map_err(|error| error.to_string())?;
-    let mut stage = RealStage::on_server(shared(), DeadlockTimeouts::default())?;
+    let mut harness = LiveHarness::on_server(shared_server(), DeadlockTimeouts::default())?;
     for case in scenario.cases.iter().filter(|case| case.pooler > 0) {
         for pinned in &case.pinned {
-            let run = replay(&mut stage, Script::Pinned(case, pinned))?;
+            let run = replay(&mut harness, ReplaySource::Pinned(case, pinned))?;
             assert_eq!(run.conclusion, Conclusion::Confirmed, "{run:?}");
         }
     }
@@ -205,7 +205,7 @@ fn schedules() -> TestResult {
         let text = std::fs::read_to_string(&file)?;
         let file =
             ScheduleFile::parse(Source::new(file, text)).map_err(|error| error.to_string())?;
-        let run = replay(&mut stage, Script::File(&file))?;
+        let run = replay(&mut harness, ReplaySource::File(&file))?;
         assert_eq!(run.conclusion, Conclusion::Confirmed, "{name}: {run:?}");
     }
     Ok(())

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use rowlock_model::{DbError, Host, Session, Task, Value};
-use rowlock_real::RealHost;
+use rowlock_real::LiveHost;
 
-use crate::{Test, TestResult, block_on, run, session, shared};
+use crate::{Test, TestResult, block_on, run, session, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
     (
@@ -16,7 +16,10 @@ pub(crate) const TESTS: &[Test] = &[
     ("tasks_and_time", tasks_and_time),
     ("dropped_sessions_are_closed", dropped_sessions),
     ("statements_are_prepared_once", prepared_once),
-    ("prepared_statements_may_be_outdated", outdated),
+    (
+        "prepared_statements_may_be_outdated",
+        invalidated_statements,
+    ),
 ];
 
 /// A session of a service keeps its statements prepared, and nobody sees it from the answers.
@@ -27,7 +30,7 @@ fn prepared_once() -> TestResult {
         let sql = "SELECT n FROM t WHERE n = $1";
         let mut replies = Vec::new();
         for _ in 0..3 {
-            replies.push(session.exec(sql, &[Value::Int(1)]).await?);
+            replies.push(session.execute(sql, &[Value::Int(1)]).await?);
         }
         assert_eq!(replies[0].columns.len(), 1, "columns of an empty result");
         assert!(replies.iter().all(|reply| *reply == replies[0]));
@@ -37,20 +40,20 @@ fn prepared_once() -> TestResult {
         assert_eq!(plans.rows[0][..], [Value::Int(1), Value::Int(3)]);
         // A text is not read as what it was prepared for.
         for value in [Value::Int(1), "a".into(), Value::Bool(true), Value::Int(2)] {
-            let reply = session.exec("SELECT $1 AS v", std::slice::from_ref(&value));
+            let reply = session.execute("SELECT $1 AS v", std::slice::from_ref(&value));
             assert_eq!(reply.await?.scalar(), Some(&value));
         }
         Ok(())
     })
 }
 
-fn outdated() -> TestResult {
+fn invalidated_statements() -> TestResult {
     block_on(async {
         let mut session = session().await;
         run(&mut session, "CREATE TEMP TABLE t (n int)").await;
         run(&mut session, "INSERT INTO t VALUES (1)").await;
         let (sql, args) = ("SELECT n FROM t WHERE $1", [Value::Bool(true)]);
-        let one = session.exec(sql, &args).await?;
+        let one = session.execute(sql, &args).await?;
         assert_eq!(one.scalar(), Some(&Value::Int(1)));
         for change in [
             "ALTER TABLE t ALTER n TYPE text",
@@ -58,19 +61,19 @@ fn outdated() -> TestResult {
             "DEALLOCATE ALL",
         ] {
             run(&mut session, change).await;
-            let one = session.exec(sql, &args).await?;
+            let one = session.execute(sql, &args).await?;
             assert_eq!(one.scalar(), Some(&"1".into()), "after {change}");
         }
         // In a transaction the error has ended it; the next one finds the statement prepared anew.
         run(&mut session, "ALTER TABLE t ALTER n TYPE int USING n::int").await;
         run(&mut session, "BEGIN").await;
-        let refused = session
-            .exec(sql, &args)
+        let error = session
+            .execute(sql, &args)
             .await
             .expect_err("another type by now");
-        assert_eq!(&*refused.code, "0A000");
+        assert_eq!(&*error.code, "0A000");
         run(&mut session, "ROLLBACK").await;
-        let one = session.exec(sql, &args).await?;
+        let one = session.execute(sql, &args).await?;
         assert_eq!(one.scalar(), Some(&Value::Int(1)));
         Ok(())
     })
@@ -81,7 +84,7 @@ fn dropped_future() -> TestResult {
         let mut session = session().await;
         run(&mut session, "CREATE TEMP TABLE t (n int)").await;
         let started = Instant::now();
-        let statement = session.exec(
+        let statement = session.execute(
             "WITH w AS MATERIALIZED (SELECT pg_sleep(0.3)) INSERT INTO t SELECT 1 FROM w",
             &[],
         );
@@ -100,15 +103,15 @@ async fn claim_all<H: Host>(host: H) -> Result<Vec<i64>, DbError> {
     let mut session = host.connect().await?;
     let mut claimed = Vec::new();
     loop {
-        session.exec("BEGIN", &[]).await?;
+        session.execute("BEGIN", &[]).await?;
         let job = session
-            .exec(
+            .execute(
                 "UPDATE claimable SET owner = $1 WHERE id = (SELECT id FROM claimable \
                  WHERE owner IS NULL ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING id",
                 &[Value::text(host.process_name())],
             )
             .await?;
-        session.exec("COMMIT", &[]).await?;
+        session.execute("COMMIT", &[]).await?;
         match job.scalar().and_then(Value::as_int) {
             Some(id) => claimed.push(id),
             None => break,
@@ -134,7 +137,7 @@ fn generic_workers() -> TestResult {
         .await;
         let workers: Vec<_> = (0..4)
             .map(|i| {
-                let host = RealHost::new(format!("worker-{i}"), shared().target("postgres"));
+                let host = LiveHost::new(format!("worker-{i}"), shared_server().target("postgres"));
                 tokio::spawn(claim_all(host))
             })
             .collect();
@@ -151,7 +154,7 @@ fn generic_workers() -> TestResult {
 
 fn tasks_and_time() -> TestResult {
     block_on(async {
-        let host = RealHost::new("a", shared().target("postgres"));
+        let host = LiveHost::new("a", shared_server().target("postgres"));
         assert_eq!(host.spawn(async { 7 }).join().await, Some(7));
         let sleeper = host.clone();
         let task = host.spawn(async move { sleeper.sleep(Duration::from_secs(60)).await });

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::{Dialect, Host, Session};
 use rowlock_real::server::{self, PostgresServer};
-use rowlock_real::{PostgresTarget, RealHost, RealStage, Target};
-use rowlock_scenarios::harness::Stage;
+use rowlock_real::{LiveHarness, LiveHost, PostgresTarget, Target};
+use rowlock_scenarios::harness::Harness;
 
-use crate::{Test, TestResult, block_on, run, session, shared};
+use crate::{Test, TestResult, block_on, run, session, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
     ("a_server_is_never_root_s", never_root),
@@ -38,7 +38,7 @@ pub(crate) fn hold_server(end: &str) {
 }
 
 /// The process id of a running server.
-fn pid_of(directory: &Path) -> String {
+fn server_pid(directory: &Path) -> String {
     let file = directory.join("data/postmaster.pid");
     let text = std::fs::read_to_string(file).expect("the server runs");
     text.lines().next().expect("its process id").to_owned()
@@ -62,7 +62,7 @@ fn assert_gone(directory: &Path, pid: &str) {
 }
 
 fn never_root() -> TestResult {
-    let server = shared();
+    let server = shared_server();
     for file in ["data", "data/postmaster.pid"] {
         let metadata = std::fs::metadata(server.directory().join(file))?;
         assert_ne!(metadata.uid(), 0, "{file}");
@@ -75,8 +75,11 @@ fn never_root() -> TestResult {
 
 fn dropped() -> TestResult {
     let server = PostgresServer::start()?;
-    let (directory, pid) = (server.directory().to_owned(), pid_of(server.directory()));
-    let session = block_on(RealHost::new("test", server.target("postgres")).connect())?;
+    let (directory, pid) = (
+        server.directory().to_owned(),
+        server_pid(server.directory()),
+    );
+    let session = block_on(LiveHost::new("test", server.target("postgres")).connect())?;
     drop(server);
     assert!(!directory.exists());
     assert!(!is_running(&pid));
@@ -85,7 +88,7 @@ fn dropped() -> TestResult {
 }
 
 /// Starts a child process with a server of its own.
-fn holder(end: &str) -> Result<(std::process::Child, PathBuf), std::io::Error> {
+fn spawn_server_process(end: &str) -> Result<(std::process::Child, PathBuf), std::io::Error> {
     let mut child = Command::new(std::env::current_exe()?)
         .env(HOLD_SERVER, end)
         .stdout(Stdio::piped())
@@ -98,8 +101,8 @@ fn holder(end: &str) -> Result<(std::process::Child, PathBuf), std::io::Error> {
 }
 
 fn killed() -> TestResult {
-    let (mut child, directory) = holder("sleep")?;
-    let pid = pid_of(&directory);
+    let (mut child, directory) = spawn_server_process("sleep")?;
+    let pid = server_pid(&directory);
     child.kill()?;
     child.wait()?;
     assert_gone(&directory, &pid);
@@ -107,7 +110,7 @@ fn killed() -> TestResult {
 }
 
 fn panicked() -> TestResult {
-    let (mut child, directory) = holder("panic")?;
+    let (mut child, directory) = spawn_server_process("panic")?;
     child.wait()?;
     assert!(!directory.exists());
     Ok(())
@@ -120,14 +123,14 @@ fn installed() -> TestResult {
     let version = postgres.version.strip_prefix("PostgreSQL ");
     assert!(version.is_some_and(|v| v.starts_with(|c: char| c.is_ascii_digit())));
     assert!(found.iter().any(|f| f.dialect == Dialect::Sqlite));
-    let mut stage = crate::stage("");
-    assert_eq!(stage.version()?, postgres.version);
+    let mut harness = crate::new_harness("");
+    assert_eq!(harness.version()?, postgres.version);
     Ok(())
 }
 
 /// The URL of a database of the shared server.
 fn url(user: &str, database: &str) -> String {
-    let directory = shared().directory().display().to_string();
+    let directory = shared_server().directory().display().to_string();
     format!(
         "postgres://{user}@{}:5432/{database}",
         directory.replace('/', "%2F")
@@ -141,33 +144,33 @@ fn only_disposable() -> TestResult {
         run(&mut session, "CREATE DATABASE scratch_rowlock").await;
     });
     let target: Target = url("postgres", "precious").parse()?;
-    let precious = shared().target("precious");
+    let precious = shared_server().target("precious");
     block_on(async {
-        let mut session = RealHost::new("owner", precious.clone()).connect().await?;
+        let mut session = LiveHost::new("owner", precious.clone()).connect().await?;
         run(&mut session, "CREATE TABLE kept (id int)").await;
         Ok::<_, rowlock_model::DbError>(())
     })?;
-    let error = RealStage::open(&target).expect_err("not marked");
+    let error = LiveHarness::open(&target).expect_err("not marked");
     assert!(
         error.message.contains("not marked as disposable"),
         "{error}"
     );
     assert!(error.message.contains("COMMENT ON DATABASE \"precious\""));
     block_on(async {
-        let mut session = RealHost::new("owner", precious.clone()).connect().await?;
+        let mut session = LiveHost::new("owner", precious.clone()).connect().await?;
         run(&mut session, "SELECT * FROM kept").await;
         let mark = "COMMENT ON DATABASE precious IS 'rowlock: disposable'";
         run(&mut session, mark).await;
         Ok::<_, rowlock_model::DbError>(())
     })?;
     for database in ["precious", "scratch_rowlock"] {
-        let mut stage = RealStage::open(&url("postgres", database).parse()?)?;
+        let mut harness = LiveHarness::open(&url("postgres", database).parse()?)?;
         for _ in 0..2 {
-            stage
+            harness
                 .reset(&["CREATE SCHEMA s; CREATE TABLE s.t (id int); CREATE TABLE u ()".into()])?;
             let tables = "SELECT string_agg(relname, ' ' ORDER BY relname) FROM pg_class \
                 WHERE relkind = 'r' AND relnamespace::regnamespace::text !~ '^(pg_|information)'";
-            let reply = stage.query(tables)??;
+            let reply = harness.query(tables)??;
             assert_eq!(reply.scalar(), Some(&rowlock_model::Value::from("t u")));
         }
     }
@@ -182,7 +185,7 @@ fn passwords() -> TestResult {
     std::fs::write(&hba, format!("local all visitor scram-sha-256\n{rules}"))?;
     let directory = server.directory().display().to_string().replace('/', "%2F");
     block_on(async {
-        let mut admin = RealHost::new("admin", server.target("postgres"))
+        let mut admin = LiveHost::new("admin", server.target("postgres"))
             .connect()
             .await?;
         run(&mut admin, "CREATE ROLE visitor LOGIN PASSWORD 's3cret'").await;
@@ -195,7 +198,7 @@ fn passwords() -> TestResult {
         let error = loop {
             let target = connect("s3cret-wrong");
             assert!(!format!("{target:?}").contains("s3cret"));
-            match RealHost::new("visitor", target).connect().await {
+            match LiveHost::new("visitor", target).connect().await {
                 Err(error) => break error,
                 // The new rules are not read yet.
                 Ok(_) => assert!(Instant::now() < deadline),
@@ -203,7 +206,7 @@ fn passwords() -> TestResult {
         };
         assert_eq!(&*error.code, "28P01");
         assert!(!format!("{error} {error:?}").contains("s3cret"));
-        let mut session = RealHost::new("visitor", connect("s3cret"))
+        let mut session = LiveHost::new("visitor", connect("s3cret"))
             .connect()
             .await?;
         run(&mut session, "SELECT 1").await;
@@ -218,7 +221,7 @@ fn unreachable() -> TestResult {
         "postgres://u:s3cret@%2Fno%2Fsuch%2Fdirectory/db",
         "postgres://u:s3cret@no-such-host.invalid/db",
     ] {
-        let error = RealStage::open(&url.parse()?).expect_err("nobody listens");
+        let error = LiveHarness::open(&url.parse()?).expect_err("nobody listens");
         assert!(error.message.starts_with("cannot connect"), "{error}");
         assert!(!format!("{error} {error:?}").contains("s3cret"));
     }

@@ -16,29 +16,29 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use rowlock_claims::claim::{Form, Mutation};
+use rowlock_claims::claim::{ClaimStrategy, Mutation};
 use rowlock_model::{Dialect, Host, Value};
-use rowlock_real::server::Flavour;
-use rowlock_real::{RealHost, RealSession};
+use rowlock_real::server::Flavor;
+use rowlock_real::{LiveHost, LiveSession};
 
-use crate::worker::{Order, WORKER};
-use crate::{TestResult, block_on, mariadb, run, shared};
+use crate::worker::{WORKER, WorkerConfig};
+use crate::{TestResult, block_on, mariadb, run, shared_server};
 
 /// A soak, by name.
 pub(crate) struct Soak {
     pub(crate) name: String,
     pub(crate) dialect: Dialect,
     pub(crate) deep: bool,
-    form: Form,
+    form: ClaimStrategy,
     wal: bool,
 }
 
 /// Every soak: each form on every database that has it, in short and in depth.
 pub(crate) fn all() -> Vec<Soak> {
     let forms = [
-        ("row_lock", Form::RowLock),
-        ("lease", Form::Lease),
-        ("advisory", Form::Advisory),
+        ("row_lock", ClaimStrategy::RowLock),
+        ("lease", ClaimStrategy::Lease),
+        ("advisory", ClaimStrategy::Advisory),
     ];
     let mut soaks = Vec::new();
     for deep in [false, true] {
@@ -55,9 +55,9 @@ pub(crate) fn all() -> Vec<Soak> {
             }
         }
         for (name, form, wal) in [
-            ("lease", Form::Lease, false),
-            ("lease_wal", Form::Lease, true),
-            ("advisory", Form::Advisory, false),
+            ("lease", ClaimStrategy::Lease, false),
+            ("lease_wal", ClaimStrategy::Lease, true),
+            ("advisory", ClaimStrategy::Advisory, false),
         ] {
             soaks.push(Soak {
                 name: format!("{prefix}_{name}"),
@@ -74,32 +74,37 @@ pub(crate) fn all() -> Vec<Soak> {
 impl Soak {
     /// Runs it.
     pub(crate) fn run(&self) -> TestResult {
-        let scene = Scene::new(self.dialect, self.form, &self.name, self.wal);
+        let fixture = Fixture::new(self.dialect, self.form, &self.name, self.wal);
         let plan = match self.deep {
             true => Plan {
                 kills: 20,
-                at_least: Duration::from_secs(60),
+                min_duration: Duration::from_secs(60),
             },
             false => Plan {
                 kills: 3,
-                at_least: Duration::ZERO,
+                min_duration: Duration::ZERO,
             },
         };
-        let tally = scene.soak(plan)?;
+        let tally = fixture.soak(plan)?;
         println!("{}::{}: {tally}", self.dialect.name(), self.name);
         Ok(())
     }
 }
 
 /// Without the lock of the claim the soak must fail: otherwise it would prove nothing.
-pub(crate) fn notices_a_mistake() -> TestResult {
-    let mut scene = Scene::new(Dialect::Postgres, Form::RowLock, "soak_mistake", false);
-    scene.order.mutation = Some(Mutation::ClaimWithoutLock);
+pub(crate) fn detects_injected_bug() -> TestResult {
+    let mut fixture = Fixture::new(
+        Dialect::Postgres,
+        ClaimStrategy::RowLock,
+        "soak_mistake",
+        false,
+    );
+    fixture.config.mutation = Some(Mutation::ClaimWithoutLock);
     let plan = Plan {
         kills: 0,
-        at_least: Duration::from_millis(1_500),
+        min_duration: Duration::from_millis(1_500),
     };
-    match scene.soak(plan) {
+    match fixture.soak(plan) {
         Ok(tally) => Err(format!("nothing was noticed: {tally}").into()),
         Err(why) if why.contains("settled twice") => Ok(()),
         Err(why) => Err(why.into()),
@@ -108,22 +113,25 @@ pub(crate) fn notices_a_mistake() -> TestResult {
 
 /// Two processes on one SQLite file: the lease form keeps them apart, the advisory form cannot.
 pub(crate) fn two_processes_on_one_file() -> TestResult {
-    for (form, both) in [(Form::Lease, false), (Form::Advisory, true)] {
-        let mut scene = Scene::new(Dialect::Sqlite, form, "soak_two", false);
-        scene.order.handler = Duration::from_secs(60);
-        scene.order.tasks = 1;
+    for (form, both) in [
+        (ClaimStrategy::Lease, false),
+        (ClaimStrategy::Advisory, true),
+    ] {
+        let mut fixture = Fixture::new(Dialect::Sqlite, form, "soak_two", false);
+        fixture.config.handler_duration = Duration::from_secs(60);
+        fixture.config.tasks = 1;
         block_on(async {
-            let mut admin = scene.admin().await;
-            scene.create(&mut admin).await;
-            scene.feed(&mut admin, 1, 1).await;
+            let mut admin = fixture.admin().await;
+            fixture.create(&mut admin).await;
+            fixture.insert_jobs(&mut admin, 1, 1).await;
         });
-        let mut workers = [scene.start(0), scene.start(1)];
+        let mut workers = [fixture.start(0), fixture.start(1)];
         let deadline = Instant::now() + Duration::from_secs(20);
         while !workers.iter().any(|worker| worker.phase == Phase::Handling) {
             assert!(Instant::now() < deadline, "nobody claims");
             workers
                 .iter_mut()
-                .for_each(|worker| worker.listen(Duration::from_millis(5)));
+                .for_each(|worker| worker.poll_output(Duration::from_millis(5)));
         }
         // Well within the lease, in which the other one tries again and again.
         let until = Instant::now() + Duration::from_millis(if both { 20_000 } else { 600 });
@@ -137,7 +145,7 @@ pub(crate) fn two_processes_on_one_file() -> TestResult {
         while Instant::now() < until && !handling(&workers) {
             workers
                 .iter_mut()
-                .for_each(|worker| worker.listen(Duration::from_millis(5)));
+                .for_each(|worker| worker.poll_output(Duration::from_millis(5)));
         }
         assert_eq!(handling(&workers), both, "{form:?}");
         workers.iter_mut().for_each(Worker::kill);
@@ -149,7 +157,7 @@ pub(crate) fn two_processes_on_one_file() -> TestResult {
 #[derive(Clone, Copy)]
 struct Plan {
     kills: u32,
-    at_least: Duration,
+    min_duration: Duration,
 }
 
 /// What a worker does.
@@ -173,17 +181,17 @@ enum Victim {
 
 /// What happened so far.
 #[derive(Debug, Default)]
-struct Tally {
+struct SoakStats {
     processes: [u32; 3],
     sessions: [u32; 3],
     /// Rows that a worker believes to have settled, in the order in which it told.
     settled: Vec<i64>,
     rows: i64,
-    took: Duration,
+    elapsed: Duration,
 }
 
-impl Tally {
-    fn of(&mut self, victim: Victim) -> &mut [u32; 3] {
+impl SoakStats {
+    fn counts_mut(&mut self, victim: Victim) -> &mut [u32; 3] {
         match victim {
             Victim::Process => &mut self.processes,
             Victim::Session => &mut self.sessions,
@@ -191,8 +199,8 @@ impl Tally {
     }
 
     /// The phase with the fewest kills, and how many those are.
-    fn least(&mut self, victim: Victim) -> (Phase, u32) {
-        let counts = *self.of(victim);
+    fn least_killed_phase(&mut self, victim: Victim) -> (Phase, u32) {
+        let counts = *self.counts_mut(victim);
         let least = PHASES
             .into_iter()
             .zip(counts)
@@ -200,21 +208,21 @@ impl Tally {
         least.unwrap_or((Phase::Claiming, 0))
     }
 
-    fn count(&mut self, victim: Victim, phase: Phase) {
+    fn record_kill(&mut self, victim: Victim, phase: Phase) {
         if let Some(index) = PHASES.iter().position(|known| *known == phase) {
-            self.of(victim)[index] += 1;
+            self.counts_mut(victim)[index] += 1;
         }
     }
 }
 
-impl fmt::Display for Tally {
+impl fmt::Display for SoakStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
             "{} rows in {:.1} s, each settled once; killed while claiming, handling, settling: processes {:?}, \
              sessions {:?}",
             self.rows,
-            self.took.as_secs_f64(),
+            self.elapsed.as_secs_f64(),
             self.processes,
             self.sessions
         )
@@ -222,37 +230,37 @@ impl fmt::Display for Tally {
 }
 
 /// A table of jobs, and how workers of it are started.
-struct Scene {
-    order: Order,
+struct Fixture {
+    config: WorkerConfig,
     workers: usize,
     wal: bool,
 }
 
-impl Drop for Scene {
+impl Drop for Fixture {
     fn drop(&mut self) {
-        if self.order.dialect == Dialect::Sqlite {
+        if self.config.dialect == Dialect::Sqlite {
             for suffix in ["", "-journal", "-wal", "-shm"] {
-                let _ = std::fs::remove_file(format!("{}{suffix}", self.order.place));
+                let _ = std::fs::remove_file(format!("{}{suffix}", self.config.path));
             }
         }
     }
 }
 
-impl Scene {
-    fn new(dialect: Dialect, form: Form, name: &str, wal: bool) -> Scene {
+impl Fixture {
+    fn new(dialect: Dialect, form: ClaimStrategy, name: &str, wal: bool) -> Fixture {
         let database = match dialect {
             Dialect::Postgres => "postgres",
             _ => name,
         };
         let place = match dialect {
-            Dialect::Postgres => shared().directory().to_owned(),
+            Dialect::Postgres => shared_server().directory().to_owned(),
             Dialect::MySql | Dialect::MariaDb => {
-                let flavour = match dialect {
-                    Dialect::MySql => Flavour::MySql,
-                    _ => Flavour::MariaDb,
+                let flavor = match dialect {
+                    Dialect::MySql => Flavor::MySql,
+                    _ => Flavor::MariaDb,
                 };
-                block_on(mariadb::fresh(flavour, name));
-                mariadb::socket(flavour)
+                block_on(mariadb::recreate_database(flavor, name));
+                mariadb::socket(flavor)
             }
             Dialect::Sqlite => {
                 let file = format!("rowlock-{name}-{form:?}-{}.db", std::process::id());
@@ -260,17 +268,17 @@ impl Scene {
             }
         };
         // SQLite's advisory locks are those of one process: one worker, whose tasks share them.
-        let alone = dialect == Dialect::Sqlite && form == Form::Advisory;
-        Scene {
-            order: Order {
+        let alone = dialect == Dialect::Sqlite && form == ClaimStrategy::Advisory;
+        Fixture {
+            config: WorkerConfig {
                 dialect,
-                place: place.display().to_string(),
+                path: place.display().to_string(),
                 database: database.to_owned(),
                 table: name.to_owned(),
-                form,
+                strategy: form,
                 name: name.to_owned(),
                 tasks: if alone { 3 } else { 1 },
-                handler: Duration::from_millis(4),
+                handler_duration: Duration::from_millis(4),
                 mutation: None,
             },
             workers: if alone { 1 } else { 3 },
@@ -278,15 +286,15 @@ impl Scene {
         }
     }
 
-    async fn admin(&self) -> RealSession {
-        let host = RealHost::new("soak-admin", self.order.connector());
+    async fn admin(&self) -> LiveSession {
+        let host = LiveHost::new("soak-admin", self.config.connector());
         host.connect().await.expect("a session")
     }
 
     /// A fresh table of jobs, in which a trigger writes down every time that a row is finished.
-    async fn create(&self, admin: &mut RealSession) {
-        let name = &self.order.table;
-        let (instant, trigger) = match self.order.dialect {
+    async fn create(&self, admin: &mut LiveSession) {
+        let name = &self.config.table;
+        let (timestamp_type, trigger) = match self.config.dialect {
             Dialect::Postgres => {
                 let function = format!(
                     "CREATE OR REPLACE FUNCTION {name}_note() RETURNS trigger LANGUAGE plpgsql AS $$ \
@@ -326,7 +334,7 @@ impl Scene {
             format!("DROP TABLE IF EXISTS {name}_finished"),
             format!(
                 "CREATE TABLE {name} (id BIGINT PRIMARY KEY, attempt INT NOT NULL DEFAULT 1, \
-                 locked_until {instant} NULL, done_at {instant} NULL)"
+                 locked_until {timestamp_type} NULL, done_at {timestamp_type} NULL)"
             ),
             format!("CREATE INDEX {name}_order ON {name} (done_at, id)"),
             format!("CREATE TABLE {name}_finished (id BIGINT, attempt INT)"),
@@ -337,35 +345,35 @@ impl Scene {
     }
 
     /// Adds the jobs `from..=to`.
-    async fn feed(&self, admin: &mut RealSession, from: i64, to: i64) {
+    async fn insert_jobs(&self, admin: &mut LiveSession, from: i64, to: i64) {
         let rows: Vec<String> = (from..=to).map(|id| format!("({id})")).collect();
         let sql = format!(
             "INSERT INTO {} (id) VALUES {}",
-            self.order.table,
+            self.config.table,
             rows.join(", ")
         );
         run(admin, &sql).await;
     }
 
-    async fn left(&self, admin: &mut RealSession) -> i64 {
+    async fn remaining_rows(&self, admin: &mut LiveSession) -> i64 {
         let sql = format!(
             "SELECT count(*) FROM {} WHERE done_at IS NULL",
-            self.order.table
+            self.config.table
         );
-        number(admin, &sql).await
+        query_int(admin, &sql).await
     }
 
     fn start(&self, index: usize) -> Worker {
-        let mut order = self.order.clone();
+        let mut order = self.config.clone();
         order.name = format!("{}-{index}", order.name);
         Worker::start(&order)
     }
 
     /// Kills until the plan is carried out, lets the workers finish, and looks at the result.
-    fn soak(&self, plan: Plan) -> Result<Tally, String> {
+    fn soak(&self, plan: Plan) -> Result<SoakStats, String> {
         let started = Instant::now();
-        let tally = Mutex::new(Tally::default());
-        let (calm, stop) = (AtomicBool::new(false), AtomicBool::new(false));
+        let tally = Mutex::new(SoakStats::default());
+        let (stop_killing, stop) = (AtomicBool::new(false), AtomicBool::new(false));
         block_on(async {
             let mut admin = self.admin().await;
             self.create(&mut admin).await;
@@ -373,11 +381,11 @@ impl Scene {
         let rows = std::thread::scope(|scope| {
             let workers: Vec<_> = (0..self.workers)
                 .map(|index| {
-                    let (tally, calm, stop) = (&tally, &calm, &stop);
-                    scope.spawn(move || self.look_after(index, tally, calm, stop))
+                    let (tally, stop_killing, stop) = (&tally, &stop_killing, &stop);
+                    scope.spawn(move || self.supervise(index, tally, stop_killing, stop))
                 })
                 .collect();
-            let rows = block_on(self.keep_busy(plan, started, &tally, &calm));
+            let rows = block_on(self.supply_jobs(plan, started, &tally, &stop_killing));
             stop.store(true, Ordering::Relaxed);
             for worker in workers {
                 match worker.join() {
@@ -389,43 +397,43 @@ impl Scene {
             rows
         })?;
         let mut tally = tally.into_inner().unwrap_or_else(PoisonError::into_inner);
-        (tally.rows, tally.took) = (rows, started.elapsed());
+        (tally.rows, tally.elapsed) = (rows, started.elapsed());
         block_on(self.verify(&tally))?;
         Ok(tally)
     }
 
     /// Keeps rows coming until the plan is carried out, then waits until none is left; how many
     /// there were.
-    async fn keep_busy(
+    async fn supply_jobs(
         &self,
         plan: Plan,
         started: Instant,
-        tally: &Mutex<Tally>,
-        calm: &AtomicBool,
+        tally: &Mutex<SoakStats>,
+        stop_killing: &AtomicBool,
     ) -> Result<i64, String> {
         let mut admin = self.admin().await;
         let mut rows = 0;
-        let deadline = started + plan.at_least + Duration::from_secs(120);
-        let done = |tally: &mut Tally| {
-            let processes = tally.least(Victim::Process).1;
-            let sessions = tally.least(Victim::Session).1;
+        let deadline = started + plan.min_duration + Duration::from_secs(120);
+        let done = |tally: &mut SoakStats| {
+            let processes = tally.least_killed_phase(Victim::Process).1;
+            let sessions = tally.least_killed_phase(Victim::Session).1;
             processes >= plan.kills && (sessions >= plan.kills || !self.has_sessions())
         };
-        while started.elapsed() < plan.at_least || !done(&mut lock(tally)) {
-            if self.left(&mut admin).await < 40 {
-                self.feed(&mut admin, rows + 1, rows + 60).await;
+        while started.elapsed() < plan.min_duration || !done(&mut lock(tally)) {
+            if self.remaining_rows(&mut admin).await < 40 {
+                self.insert_jobs(&mut admin, rows + 1, rows + 60).await;
                 rows += 60;
             }
             if Instant::now() > deadline {
-                calm.store(true, Ordering::Relaxed);
+                stop_killing.store(true, Ordering::Relaxed);
                 return Err(format!("not enough kills: {:?}", lock(tally)));
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        calm.store(true, Ordering::Relaxed);
+        stop_killing.store(true, Ordering::Relaxed);
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
-            match self.left(&mut admin).await {
+            match self.remaining_rows(&mut admin).await {
                 0 => return Ok(rows),
                 left if Instant::now() > deadline => {
                     return Err(format!("{left} of {rows} rows are lost"));
@@ -437,13 +445,13 @@ impl Scene {
 
     /// Whether there are sessions to end, other than by ending the process.
     fn has_sessions(&self) -> bool {
-        self.order.dialect != Dialect::Sqlite
+        self.config.dialect != Dialect::Sqlite
     }
 
     /// What to kill next, and in which phase: what there were the fewest kills of.
-    fn next_victim(&self, tally: &mut Tally) -> (Victim, Phase) {
-        let (of_process, processes) = tally.least(Victim::Process);
-        let (of_session, sessions) = tally.least(Victim::Session);
+    fn next_victim(&self, tally: &mut SoakStats) -> (Victim, Phase) {
+        let (of_process, processes) = tally.least_killed_phase(Victim::Process);
+        let (of_session, sessions) = tally.least_killed_phase(Victim::Session);
         match self.has_sessions() && sessions < processes {
             true => (Victim::Session, of_session),
             false => (Victim::Process, of_process),
@@ -451,33 +459,33 @@ impl Scene {
     }
 
     /// Starts a worker, kills it, starts the next one, and so on.
-    fn look_after(
+    fn supervise(
         &self,
         index: usize,
-        tally: &Mutex<Tally>,
-        calm: &AtomicBool,
+        tally: &Mutex<SoakStats>,
+        stop_killing: &AtomicBool,
         stop: &AtomicBool,
     ) -> Result<(), String> {
         let runtime = tokio::runtime::Runtime::new().map_err(|error| error.to_string())?;
         let mut admin = runtime.block_on(self.admin());
-        let random = RealHost::new("random", self.order.connector());
+        let random = LiveHost::new("random", self.config.connector());
         let mut worker = self.start(index);
         while !stop.load(Ordering::Relaxed) {
-            if calm.load(Ordering::Relaxed) {
-                worker.listen(Duration::from_millis(20));
+            if stop_killing.load(Ordering::Relaxed) {
+                worker.poll_output(Duration::from_millis(20));
                 continue;
             }
-            let (victim, wanted) = self.next_victim(&mut lock(tally));
+            let (victim, target_phase) = self.next_victim(&mut lock(tally));
             let until = Instant::now() + Duration::from_millis(300);
-            let stands = |worker: &Worker| {
+            let is_in_position = |worker: &Worker| {
                 let has_session = victim == Victim::Process || !worker.sessions.is_empty();
-                worker.phase == wanted && has_session
+                worker.phase == target_phase && has_session
             };
-            while !stands(&worker) && Instant::now() < until {
-                worker.listen(Duration::from_millis(20));
+            while !is_in_position(&worker) && Instant::now() < until {
+                worker.poll_output(Duration::from_millis(20));
             }
             // Anywhere in the phase: a statement takes about this long, a handler a little longer.
-            let within = if wanted == Phase::Handling {
+            let within = if target_phase == Phase::Handling {
                 2_000
             } else {
                 500
@@ -486,18 +494,18 @@ impl Scene {
             match victim {
                 Victim::Process => {
                     worker.kill();
-                    worker.listen_to_the_end();
+                    worker.drain_output();
                     lock(tally).settled.append(&mut worker.settled);
-                    lock(tally).count(victim, worker.phase);
+                    lock(tally).record_kill(victim, worker.phase);
                     worker = self.start(index);
                 }
                 Victim::Session => {
-                    worker.listen(Duration::ZERO);
+                    worker.poll_output(Duration::ZERO);
                     let Some(session) = worker.sessions.pop() else {
                         continue;
                     };
-                    if runtime.block_on(self.end_session(&mut admin, session)) {
-                        lock(tally).count(victim, worker.phase);
+                    if runtime.block_on(self.terminate_session(&mut admin, session)) {
+                        lock(tally).record_kill(victim, worker.phase);
                     }
                 }
             }
@@ -511,44 +519,44 @@ impl Scene {
     }
 
     /// Ends a session on the server; whether it was there.
-    async fn end_session(&self, admin: &mut RealSession, session: i64) -> bool {
+    async fn terminate_session(&self, admin: &mut LiveSession, session: i64) -> bool {
         use rowlock_model::Session;
-        let sql = match self.order.dialect {
+        let sql = match self.config.dialect {
             Dialect::Postgres => format!("SELECT pg_terminate_backend({session})"),
             _ => format!("KILL {session}"),
         };
-        match admin.exec(&sql, &[]).await {
+        match admin.execute(&sql, &[]).await {
             Ok(reply) => reply.scalar() != Some(&Value::Bool(false)),
             // Of a session that has ended already.
             Err(_) => false,
         }
     }
 
-    async fn verify(&self, tally: &Tally) -> Result<(), String> {
+    async fn verify(&self, tally: &SoakStats) -> Result<(), String> {
         let mut admin = self.admin().await;
-        let name = &self.order.table;
+        let name = &self.config.table;
         let twice = format!(
             "SELECT count(*) FROM (SELECT id FROM {name}_finished GROUP BY id HAVING count(*) > 1) t"
         );
-        match number(&mut admin, &twice).await {
+        match query_int(&mut admin, &twice).await {
             0 => {}
             twice => return Err(format!("{twice} rows were settled twice")),
         }
         let finished = format!("SELECT count(*) FROM {name}_finished");
-        let finished = number(&mut admin, &finished).await;
+        let finished = query_int(&mut admin, &finished).await;
         if finished != tally.rows {
             return Err(format!("{finished} of {} rows were settled", tally.rows));
         }
-        let believed: BTreeSet<i64> = tally.settled.iter().copied().collect();
-        if believed.len() != tally.settled.len() {
+        let reported: BTreeSet<i64> = tally.settled.iter().copied().collect();
+        if reported.len() != tally.settled.len() {
             return Err("two workers believe to have settled one row".to_owned());
         }
         // A crash spends no attempt in the row-lock form; elsewhere each claim counts one.
         let counted = format!("SELECT sum(attempt - 1) FROM {name}_finished");
-        let counted = number(&mut admin, &counted).await;
-        let is_right = match self.order.form {
-            Form::RowLock => counted == 0,
-            Form::Lease | Form::Advisory => counted >= tally.rows,
+        let counted = query_int(&mut admin, &counted).await;
+        let is_right = match self.config.strategy {
+            ClaimStrategy::RowLock => counted == 0,
+            ClaimStrategy::Lease | ClaimStrategy::Advisory => counted >= tally.rows,
         };
         match is_right {
             true => Ok(()),
@@ -560,11 +568,11 @@ impl Scene {
     }
 }
 
-fn lock(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
+fn lock(tally: &Mutex<SoakStats>) -> MutexGuard<'_, SoakStats> {
     tally.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn number(admin: &mut RealSession, sql: &str) -> i64 {
+async fn query_int(admin: &mut LiveSession, sql: &str) -> i64 {
     let reply = run(admin, sql).await;
     let text = reply.scalar().map(ToString::to_string).unwrap_or_default();
     text.parse().expect("a number")
@@ -604,11 +612,11 @@ struct Worker {
 }
 
 impl Worker {
-    fn start(order: &Order) -> Worker {
+    fn start(order: &WorkerConfig) -> Worker {
         let program = std::env::current_exe().expect("this program");
         let scratch = Scratch::new();
         let mut process = Command::new(program)
-            .env(WORKER, order.write())
+            .env(WORKER, order.serialize())
             .env("TMPDIR", &scratch.0)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -616,10 +624,10 @@ impl Worker {
             .expect("a worker starts");
         let stdin = process.stdin.take();
         let output = BufReader::new(process.stdout.take().expect("piped"));
-        let (told, lines) = channel();
+        let (sender, lines) = channel();
         std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
-                if told.send(line).is_err() {
+                if sender.send(line).is_err() {
                     return;
                 }
             }
@@ -637,15 +645,15 @@ impl Worker {
 
     /// Takes note of what it told, waiting at most this long for the first line; of its phase only
     /// up to the next one that it enters.
-    fn listen(&mut self, most: Duration) {
-        let mut wait = most;
+    fn poll_output(&mut self, timeout: Duration) {
+        let mut wait = timeout;
         loop {
             match self.lines.recv_timeout(wait) {
-                Ok(line) => self.note(&line),
+                Ok(line) => self.handle_line(&line),
                 Err(RecvTimeoutError::Timeout) => return,
                 Err(RecvTimeoutError::Disconnected) => {
                     // It will be seen to have failed when it is waited for.
-                    std::thread::sleep(most);
+                    std::thread::sleep(timeout);
                     return;
                 }
             }
@@ -654,13 +662,13 @@ impl Worker {
     }
 
     /// Takes note of everything until the process is gone.
-    fn listen_to_the_end(&mut self) {
+    fn drain_output(&mut self) {
         while let Ok(line) = self.lines.recv() {
-            self.note(&line);
+            self.handle_line(&line);
         }
     }
 
-    fn note(&mut self, line: &str) {
+    fn handle_line(&mut self, line: &str) {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         match (word, rest.parse::<i64>()) {
             ("connected", Ok(session)) => self.sessions.push(session),
@@ -684,7 +692,7 @@ impl Worker {
     /// Lets it end its round; how it ended, and what it settled.
     fn finish(mut self) -> (ExitStatus, Vec<i64>) {
         drop(self.stdin.take());
-        self.listen_to_the_end();
+        self.drain_output();
         let status = self.process.wait().expect("a child process ends");
         (status, std::mem::take(&mut self.settled))
     }

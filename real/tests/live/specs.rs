@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use rowlock_real::{LiveBench, Target};
+use rowlock_real::{LiveSpecHarness, Target};
 use rowlock_scenarios::Source;
-use rowlock_scenarios::spec::{self, Ending, Expected, Spec};
+use rowlock_scenarios::spec::{self, Expected, PermutationStatus, Spec};
 
 use super::{Test, TestResult};
 
@@ -24,13 +24,13 @@ fn own_specs() -> TestResult {
         };
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         let mut runs = Vec::new();
-        let mut bench = LiveBench::open(&Target::Postgres, None)?;
-        spec::run(&spec, &name, &mut bench, |_| true, |run| runs.push(run))?;
+        let mut harness = LiveSpecHarness::open(&Target::Postgres, None)?;
+        spec::run(&spec, &name, &mut harness, |_| true, |run| runs.push(run))?;
         let outputs: Vec<(usize, &str)> =
             runs.iter().map(|r| (r.number, r.output.as_str())).collect();
-        let differences = expected.compare(&spec.head(), &outputs);
+        let differences = expected.compare(&spec.header(), &outputs);
         for (run, difference) in runs.iter().zip(&differences) {
-            if run.ending != Ending::Complete || difference.is_some() {
+            if run.status != PermutationStatus::Complete || difference.is_some() {
                 let text = format!("{name}, permutation {}: {difference:#?}", run.number);
                 return Err(text.into());
             }

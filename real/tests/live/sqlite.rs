@@ -1,9 +1,9 @@
 //! SQLite, which is built in: these tests run everywhere.
 
 use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::{DbError, ErrorClass, Reply, TransactionStatus, Value};
-use rowlock_real::{Journal, RealStage, Target};
-use rowlock_scenarios::harness::{Answer, Stage, StageError};
+use rowlock_model::{DbError, ErrorClass, QueryResult, TransactionStatus, Value};
+use rowlock_real::{Journal, LiveHarness, Target};
+use rowlock_scenarios::harness::{Harness, HarnessError, StatementResult};
 
 use crate::{Test, TestResult};
 
@@ -19,53 +19,53 @@ pub(crate) const TESTS: &[Test] = &[
 const TABLE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT NOT NULL); \
     INSERT INTO t VALUES (1, 0), (2, 0);";
 
-fn open(journal: Journal) -> Result<RealStage, StageError> {
-    let mut stage = RealStage::open(&Target::Sqlite(journal))?;
-    stage.reset(&[TABLE.to_owned()])?;
-    Ok(stage)
+fn open(journal: Journal) -> Result<LiveHarness, HarnessError> {
+    let mut harness = LiveHarness::open(&Target::Sqlite(journal))?;
+    harness.reset(&[TABLE.to_owned()])?;
+    Ok(harness)
 }
 
-fn exec(stage: &mut RealStage, session: SessionId, sql: &str) -> Result<Reply, DbError> {
-    exec_with(stage, session, sql, &[])
+fn exec(harness: &mut LiveHarness, session: SessionId, sql: &str) -> Result<QueryResult, DbError> {
+    exec_with(harness, session, sql, &[])
 }
 
 fn exec_with(
-    stage: &mut RealStage,
+    harness: &mut LiveHarness,
     session: SessionId,
     sql: &str,
     args: &[Value],
-) -> Result<Reply, DbError> {
-    match answer(stage, session, sql, args, false) {
-        Answer::Exec(result) => result,
+) -> Result<QueryResult, DbError> {
+    match send_and_wait(harness, session, sql, args, false) {
+        StatementResult::Exec(result) => result,
         other => panic!("{other:?}"),
     }
 }
 
-fn answer(
-    stage: &mut RealStage,
+fn send_and_wait(
+    harness: &mut LiveHarness,
     session: SessionId,
     sql: &str,
     args: &[Value],
     batch: bool,
-) -> Answer {
+) -> StatementResult {
     let statement = Statement {
         sql: sql.into(),
         args: args.to_vec(),
         batch,
     };
-    stage
+    harness
         .send(session, &statement)
         .expect("the session is idle");
-    let mut completions = stage.settle(None).expect("nothing blocks");
+    let mut completions = harness.settle(None).expect("nothing blocks");
     assert_eq!(completions.len(), 1);
-    completions.remove(0).answer
+    completions.remove(0).result
 }
 
 fn values() -> TestResult {
-    let mut stage = open(Journal::Rollback)?;
-    let s = stage.connect("a", None)?;
+    let mut harness = open(Journal::Rollback)?;
+    let s = harness.connect("a", None)?;
     let reply = exec_with(
-        &mut stage,
+        &mut harness,
         s,
         "SELECT ?, ?, ?, x'00ff' AS b, NULL",
         &[Value::Int(1), Value::text("ä"), Value::Float(0.5)],
@@ -78,20 +78,20 @@ fn values() -> TestResult {
         Value::Null,
     ];
     assert_eq!(*reply.rows[0], expected);
-    let reply = exec(&mut stage, s, "SELECT id, n FROM t WHERE 0")?;
+    let reply = exec(&mut harness, s, "SELECT id, n FROM t WHERE 0")?;
     assert_eq!(&*reply.columns[1].name, "n");
-    let reply = exec(&mut stage, s, "UPDATE t SET n = 1")?;
+    let reply = exec(&mut harness, s, "UPDATE t SET n = 1")?;
     assert_eq!((&*reply.tag, reply.affected), ("UPDATE", 2));
-    let reply = exec(&mut stage, s, "BEGIN")?;
+    let reply = exec(&mut harness, s, "BEGIN")?;
     assert_eq!((&*reply.tag, reply.affected), ("BEGIN", 0));
-    let reply = exec(&mut stage, s, "DELETE FROM t RETURNING id")?;
+    let reply = exec(&mut harness, s, "DELETE FROM t RETURNING id")?;
     assert_eq!((reply.rows.len(), reply.affected), (2, 2));
     Ok(())
 }
 
 fn errors() -> TestResult {
-    let mut stage = open(Journal::Rollback)?;
-    let s = stage.connect("a", None)?;
+    let mut harness = open(Journal::Rollback)?;
+    let s = harness.connect("a", None)?;
     for (sql, code, class) in [
         ("INSERT INTO t VALUES (1, 1)", "1555", ErrorClass::Unique),
         (
@@ -102,10 +102,10 @@ fn errors() -> TestResult {
         ("SELECT * FROM nothing", "1", ErrorClass::Invalid),
         ("SELEC", "1", ErrorClass::Invalid),
     ] {
-        let error = exec(&mut stage, s, sql).expect_err(sql);
+        let error = exec(&mut harness, s, sql).expect_err(sql);
         assert_eq!((&*error.code, error.class), (code, class), "{sql}");
     }
-    let error = stage
+    let error = harness
         .connect("b", Some(rowlock_model::Isolation::ReadCommitted))
         .expect_err("no such level");
     assert!(error.message.contains("read committed"));
@@ -113,31 +113,31 @@ fn errors() -> TestResult {
 }
 
 fn rollback_journal() -> TestResult {
-    let mut stage = open(Journal::Rollback)?;
-    let (a, b) = (stage.connect("a", None)?, stage.connect("b", None)?);
-    exec(&mut stage, a, "BEGIN IMMEDIATE")?;
-    let error = exec(&mut stage, b, "BEGIN IMMEDIATE").expect_err("one writer");
+    let mut harness = open(Journal::Rollback)?;
+    let (a, b) = (harness.connect("a", None)?, harness.connect("b", None)?);
+    exec(&mut harness, a, "BEGIN IMMEDIATE")?;
+    let error = exec(&mut harness, b, "BEGIN IMMEDIATE").expect_err("one writer");
     assert_eq!((&*error.code, error.class), ("5", ErrorClass::Contention));
-    exec(&mut stage, a, "UPDATE t SET n = 1 WHERE id = 1")?;
+    exec(&mut harness, a, "UPDATE t SET n = 1 WHERE id = 1")?;
     // A reader blocks the commit, which may be tried again.
-    exec(&mut stage, b, "BEGIN")?;
-    exec(&mut stage, b, "SELECT * FROM t")?;
-    let error = exec(&mut stage, a, "COMMIT").expect_err("there is a reader");
+    exec(&mut harness, b, "BEGIN")?;
+    exec(&mut harness, b, "SELECT * FROM t")?;
+    let error = exec(&mut harness, a, "COMMIT").expect_err("there is a reader");
     assert_eq!(&*error.code, "5");
-    exec(&mut stage, b, "COMMIT")?;
-    exec(&mut stage, a, "COMMIT")?;
-    let reply = stage.query("SELECT n FROM t WHERE id = 1")??;
+    exec(&mut harness, b, "COMMIT")?;
+    exec(&mut harness, a, "COMMIT")?;
+    let reply = harness.query("SELECT n FROM t WHERE id = 1")??;
     assert_eq!(reply.scalar(), Some(&Value::Int(1)));
     Ok(())
 }
 
 fn wal() -> TestResult {
-    let mut stage = open(Journal::Wal)?;
-    let (a, b) = (stage.connect("a", None)?, stage.connect("b", None)?);
-    exec(&mut stage, b, "BEGIN")?;
-    exec(&mut stage, b, "SELECT * FROM t")?;
-    exec(&mut stage, a, "UPDATE t SET n = 1 WHERE id = 1")?;
-    let error = exec(&mut stage, b, "UPDATE t SET n = 2").expect_err("an old snapshot");
+    let mut harness = open(Journal::Wal)?;
+    let (a, b) = (harness.connect("a", None)?, harness.connect("b", None)?);
+    exec(&mut harness, b, "BEGIN")?;
+    exec(&mut harness, b, "SELECT * FROM t")?;
+    exec(&mut harness, a, "UPDATE t SET n = 1 WHERE id = 1")?;
+    let error = exec(&mut harness, b, "UPDATE t SET n = 2").expect_err("an old snapshot");
     assert_eq!(
         (&*error.code, error.class),
         ("517", ErrorClass::Serialization)
@@ -146,10 +146,11 @@ fn wal() -> TestResult {
 }
 
 fn scripts() -> TestResult {
-    let mut stage = open(Journal::Rollback)?;
-    let s = stage.connect("a", None)?;
+    let mut harness = open(Journal::Rollback)?;
+    let s = harness.connect("a", None)?;
     let script = "BEGIN; INSERT INTO t VALUES (3, 3); INSERT INTO t VALUES (1, 1); SELECT 1";
-    let Answer::Batch(Ok(batch)) = answer(&mut stage, s, script, &[], true) else {
+    let StatementResult::Batch(Ok(batch)) = send_and_wait(&mut harness, s, script, &[], true)
+    else {
         panic!("a script is answered");
     };
     assert_eq!(batch.replies.len(), 2);
@@ -157,7 +158,8 @@ fn scripts() -> TestResult {
     // The error undid its statement only.
     assert_eq!(batch.status, TransactionStatus::InTransaction);
     let script = "INSERT OR ROLLBACK INTO t VALUES (1, 1)";
-    let Answer::Batch(Ok(batch)) = answer(&mut stage, s, script, &[], true) else {
+    let StatementResult::Batch(Ok(batch)) = send_and_wait(&mut harness, s, script, &[], true)
+    else {
         panic!("a script is answered");
     };
     assert_eq!(batch.status, TransactionStatus::Idle);
@@ -165,15 +167,15 @@ fn scripts() -> TestResult {
 }
 
 fn killed() -> TestResult {
-    let mut stage = open(Journal::Rollback)?;
-    let (a, b) = (stage.connect("a", None)?, stage.connect("b", None)?);
-    exec(&mut stage, a, "BEGIN IMMEDIATE")?;
-    exec(&mut stage, a, "UPDATE t SET n = 1")?;
-    stage.terminate(a)?;
-    exec(&mut stage, b, "UPDATE t SET n = n + 10")?;
-    let error = exec(&mut stage, a, "COMMIT").expect_err("gone");
+    let mut harness = open(Journal::Rollback)?;
+    let (a, b) = (harness.connect("a", None)?, harness.connect("b", None)?);
+    exec(&mut harness, a, "BEGIN IMMEDIATE")?;
+    exec(&mut harness, a, "UPDATE t SET n = 1")?;
+    harness.terminate(a)?;
+    exec(&mut harness, b, "UPDATE t SET n = n + 10")?;
+    let error = exec(&mut harness, a, "COMMIT").expect_err("gone");
     assert_eq!(error.class, ErrorClass::ConnectionLost);
-    let reply = stage.query("SELECT n FROM t WHERE id = 1")??;
+    let reply = harness.query("SELECT n FROM t WHERE id = 1")??;
     assert_eq!(reply.scalar(), Some(&Value::Int(10)));
     Ok(())
 }

@@ -84,7 +84,7 @@ fn values_of_every_type() -> TestResult {
         for (expression, type_name, printed) in VALUES {
             let text = run(&mut session, &format!("SELECT {expression} AS v")).await;
             let binary = session
-                .exec(
+                .execute(
                     &format!("SELECT {expression} AS v WHERE $1"),
                     &[Value::Bool(true)],
                 )
@@ -120,7 +120,7 @@ fn arguments() -> TestResult {
         let mut session = session().await;
         for (value, type_name) in values {
             let reply = session
-                .exec(
+                .execute(
                     "SELECT pg_typeof($1)::text, $1",
                     std::slice::from_ref(&value),
                 )
@@ -129,7 +129,7 @@ fn arguments() -> TestResult {
             assert_eq!(reply.rows[0][1], value);
         }
         let reply = session
-            .exec("SELECT $1::int4 IS NULL", &[Value::Null])
+            .execute("SELECT $1::int4 IS NULL", &[Value::Null])
             .await?;
         assert_eq!(reply.scalar(), Some(&Value::Bool(true)));
         Ok(())
@@ -141,7 +141,7 @@ fn columns_of_empty_results() -> TestResult {
         let mut session = session().await;
         let text = run(&mut session, "SELECT 1 AS a, 'x'::text AS b WHERE false").await;
         let binary = session
-            .exec(
+            .execute(
                 "SELECT 1 AS a, 'x'::text AS b WHERE $1",
                 &[Value::Bool(false)],
             )
@@ -177,10 +177,13 @@ fn tags_and_counts() -> TestResult {
         }
         // A transaction that failed is rolled back by COMMIT, and only the tag tells.
         run(&mut session, "BEGIN").await;
-        session.exec("SELECT 1/0", &[]).await.expect_err("an error");
+        session
+            .execute("SELECT 1/0", &[])
+            .await
+            .expect_err("an error");
         assert_eq!(&*run(&mut session, "COMMIT").await.tag, "ROLLBACK");
         let reply = session
-            .exec("UPDATE t SET id = id + $1", &[Value::Int(100)])
+            .execute("UPDATE t SET id = id + $1", &[Value::Int(100)])
             .await?;
         assert_eq!((&*reply.tag, reply.affected), ("UPDATE", 2));
         assert!(reply.columns.is_empty());
@@ -220,7 +223,7 @@ fn enums_are_named() -> TestResult {
         )
         .await;
         let binary = session
-            .exec(
+            .execute(
                 "SELECT 'done'::job_state AS s, '{ready}'::job_state[] AS a WHERE $1",
                 &[Value::Bool(true)],
             )
@@ -240,30 +243,32 @@ fn scripts() -> TestResult {
     use rowlock_model::TransactionStatus;
     block_on(async {
         let mut session = session().await;
-        let batch = session.batch("SELECT 1; SELECT 2 AS b WHERE false").await?;
+        let batch = session
+            .batch_execute("SELECT 1; SELECT 2 AS b WHERE false")
+            .await?;
         assert_eq!(batch.replies.len(), 2);
         assert_eq!(&*batch.replies[1].columns[0].name, "b");
         assert_eq!(batch.status, TransactionStatus::Idle);
         let batch = session
-            .batch("BEGIN; SELECT 1; SELECT 1/0; SELECT 2")
+            .batch_execute("BEGIN; SELECT 1; SELECT 1/0; SELECT 2")
             .await?;
         assert_eq!(batch.replies.len(), 2);
         assert_eq!(batch.error.as_ref().map(|e| &*e.code), Some("22012"));
         assert_eq!(batch.status, TransactionStatus::Failed);
-        let batch = session.batch("ROLLBACK; BEGIN").await?;
+        let batch = session.batch_execute("ROLLBACK; BEGIN").await?;
         assert_eq!(batch.status, TransactionStatus::InTransaction);
         // Outside a transaction a script is one: the error undoes what came before it.
         session
-            .batch("ROLLBACK; CREATE TEMP TABLE u (id int)")
+            .batch_execute("ROLLBACK; CREATE TEMP TABLE u (id int)")
             .await?;
         let batch = session
-            .batch("INSERT INTO u VALUES (1); SELECT 1/0")
+            .batch_execute("INSERT INTO u VALUES (1); SELECT 1/0")
             .await?;
         assert_eq!(batch.replies.len(), 1);
         let reply = run(&mut session, "SELECT count(*) FROM u").await;
         assert_eq!(reply.scalar(), Some(&Value::Int(0)));
         let error = session
-            .batch("COPY u FROM STDIN")
+            .batch_execute("COPY u FROM STDIN")
             .await
             .expect_err("no COPY");
         assert_eq!(&*error.code, "08P01");

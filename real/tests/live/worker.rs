@@ -13,12 +13,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rowlock_claims::claim::{
-    Advisory, AdvisoryOptions, ClaimError, Form, Job, KeyTable, Lease, LeaseLength, LeaseOptions,
-    Mutation, Next, Pool, RowLock, RowLockOptions, Settlement, Table,
+    Advisory, AdvisoryOptions, ClaimError, ClaimStrategy, Job, KeyTable, Lease, LeaseDuration,
+    LeaseOptions, Mutation, Pool, Recovery, RowLock, RowLockOptions, Settlement, Table,
 };
 use rowlock_model::{DbError, Dialect, Elapsed, Host, Value};
 use rowlock_real::{
-    Connector, MySqlTarget, PostgresTarget, RealHost, RealSession, RealTask, SqliteTarget,
+    Connector, LiveHost, LiveSession, LiveTask, MySqlTarget, PostgresTarget, SqliteTarget,
 };
 
 use crate::block_on;
@@ -28,25 +28,25 @@ pub(crate) const WORKER: &str = "ROWLOCK_TEST_WORKER";
 
 /// What a worker is told.
 #[derive(Clone, Debug)]
-pub(crate) struct Order {
+pub(crate) struct WorkerConfig {
     pub(crate) dialect: Dialect,
     /// The socket, the socket's directory (PostgreSQL), or the file (SQLite).
-    pub(crate) place: String,
+    pub(crate) path: String,
     pub(crate) database: String,
     pub(crate) table: String,
-    pub(crate) form: Form,
+    pub(crate) strategy: ClaimStrategy,
     pub(crate) name: String,
     /// How many tasks of this process claim.
     pub(crate) tasks: usize,
     /// How long a handler takes at most, and half of it at least.
-    pub(crate) handler: Duration,
+    pub(crate) handler_duration: Duration,
     pub(crate) mutation: Option<Mutation>,
 }
 
-const FORMS: [(&str, Form); 3] = [
-    ("row-lock", Form::RowLock),
-    ("lease", Form::Lease),
-    ("advisory", Form::Advisory),
+const STRATEGIES: [(&str, ClaimStrategy); 3] = [
+    ("row-lock", ClaimStrategy::RowLock),
+    ("lease", ClaimStrategy::Lease),
+    ("advisory", ClaimStrategy::Advisory),
 ];
 
 const DIALECTS: [Dialect; 4] = [
@@ -56,13 +56,13 @@ const DIALECTS: [Dialect; 4] = [
     Dialect::Sqlite,
 ];
 
-impl Order {
+impl WorkerConfig {
     /// As the value of [`WORKER`].
-    pub(crate) fn write(&self) -> String {
-        let form = FORMS.iter().find(|(_, form)| *form == self.form);
+    pub(crate) fn serialize(&self) -> String {
+        let form = STRATEGIES.iter().find(|(_, form)| *form == self.strategy);
         [
             ("dialect", self.dialect.name().to_owned()),
-            ("place", self.place.clone()),
+            ("place", self.path.clone()),
             ("database", self.database.clone()),
             ("table", self.table.clone()),
             (
@@ -71,7 +71,7 @@ impl Order {
             ),
             ("name", self.name.clone()),
             ("tasks", self.tasks.to_string()),
-            ("handler", self.handler.as_micros().to_string()),
+            ("handler", self.handler_duration.as_micros().to_string()),
             (
                 "mutation",
                 self.mutation
@@ -84,7 +84,7 @@ impl Order {
         .join("\n")
     }
 
-    fn read(text: &str) -> Option<Order> {
+    fn parse(text: &str) -> Option<WorkerConfig> {
         let given: BTreeMap<&str, &str> = text
             .lines()
             .filter_map(|line| line.split_once('='))
@@ -92,15 +92,15 @@ impl Order {
         let text = |key: &str| given.get(key).map(|value| (*value).to_owned());
         let form = text("form")?;
         let dialect = text("dialect")?;
-        Some(Order {
+        Some(WorkerConfig {
             dialect: DIALECTS.into_iter().find(|d| d.name() == dialect)?,
-            place: text("place")?,
+            path: text("place")?,
             database: text("database")?,
             table: text("table")?,
-            form: FORMS.iter().find(|(name, _)| *name == form)?.1,
+            strategy: STRATEGIES.iter().find(|(name, _)| *name == form)?.1,
             name: text("name")?,
             tasks: text("tasks")?.parse().ok()?,
-            handler: Duration::from_micros(text("handler")?.parse().ok()?),
+            handler_duration: Duration::from_micros(text("handler")?.parse().ok()?),
             mutation: text("mutation")?.parse().ok(),
         })
     }
@@ -109,12 +109,12 @@ impl Order {
     pub(crate) fn connector(&self) -> Connector {
         match self.dialect {
             Dialect::Postgres => {
-                PostgresTarget::on_socket(Path::new(&self.place), "postgres", &self.database).into()
+                PostgresTarget::on_socket(Path::new(&self.path), "postgres", &self.database).into()
             }
-            Dialect::MySql | Dialect::MariaDb => MySqlTarget::on_socket(&self.place, "root")
+            Dialect::MySql | Dialect::MariaDb => MySqlTarget::on_socket(&self.path, "root")
                 .with_database(&self.database)
                 .into(),
-            Dialect::Sqlite => SqliteTarget::file(&self.place)
+            Dialect::Sqlite => SqliteTarget::file(&self.path)
                 .throwaway()
                 .with_busy_timeout(Duration::from_secs(5))
                 .into(),
@@ -125,30 +125,30 @@ impl Order {
     fn table(&self) -> Table {
         let table = Table::new(self.table.as_str(), "id");
         let table = table.attempt("attempt").processed_at("done_at");
-        match self.form {
-            Form::RowLock => table,
-            Form::Lease => table.locked_until("locked_until"),
-            Form::Advisory => table.advisory_lock("job-{id}"),
+        match self.strategy {
+            ClaimStrategy::RowLock => table,
+            ClaimStrategy::Lease => table.locked_until("locked_until"),
+            ClaimStrategy::Advisory => table.advisory_lock("job-{id}"),
         }
     }
 }
 
-fn tell(what: &str) {
+fn report(line: &str) {
     // Standard output is flushed at the end of each line. Who reads may be gone; then so are we, soon.
-    println!("{what}");
+    println!("{line}");
 }
 
 /// The live host, telling of each connection.
 #[derive(Clone)]
-struct Telling(RealHost);
+struct ReportingHost(LiveHost);
 
-impl Host for Telling {
-    type Session = RealSession;
-    type Task<T: Send + 'static> = RealTask<T>;
+impl Host for ReportingHost {
+    type Session = LiveSession;
+    type Task<T: Send + 'static> = LiveTask<T>;
 
-    async fn connect(&self) -> Result<RealSession, DbError> {
+    async fn connect(&self) -> Result<LiveSession, DbError> {
         let session = self.0.connect().await?;
-        tell(&format!("connected {}", session.backend()));
+        report(&format!("connected {}", session.backend()));
         Ok(session)
     }
 
@@ -174,7 +174,7 @@ impl Host for Telling {
     fn spawn<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,
-    ) -> RealTask<T> {
+    ) -> LiveTask<T> {
         self.0.spawn(future)
     }
 
@@ -188,32 +188,32 @@ impl Host for Telling {
 }
 
 /// What the child process does.
-pub(crate) fn run(order: &str) {
-    let order = Order::read(order).expect("an order that is understood");
+pub(crate) fn run(config: &str) {
+    let config = WorkerConfig::parse(config).expect("an order that is understood");
     let stop = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&stop);
+    let stop_flag = Arc::clone(&stop);
     std::thread::spawn(move || {
         // Ends when who started us lets go of the pipe, or dies.
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
-        told.store(true, Ordering::Relaxed);
+        stop_flag.store(true, Ordering::Relaxed);
     });
     block_on(async {
         let keys = KeyTable::new();
-        let queue = Queue::open(&order, keys).expect("the table is described");
+        let queue = Queue::open(&config, keys).expect("the table is described");
         let queue = Arc::new(queue);
-        let host = Telling(RealHost::new(order.name.as_str(), order.connector()));
-        let tasks = (0..order.tasks).map(|_| {
+        let host = ReportingHost(LiveHost::new(config.name.as_str(), config.connector()));
+        let tasks = (0..config.tasks).map(|_| {
             let (queue, host, stop) = (Arc::clone(&queue), host.clone(), Arc::clone(&stop));
-            let handler = order.handler;
+            let handler = config.handler_duration;
             tokio::spawn(async move {
                 let work = Work { host, handler };
                 while !stop.load(Ordering::Relaxed) {
-                    tell("claiming");
+                    report("claiming");
                     match queue.round(&work).await {
                         Ok(0) => tokio::time::sleep(Duration::from_millis(3)).await,
                         Ok(_) => {}
-                        Err(error) if error.next() == Next::GiveUp => panic!("{error}"),
-                        Err(error) => tell(&format!("failed {error}")),
+                        Err(error) if error.recovery() == Recovery::GiveUp => panic!("{error}"),
+                        Err(error) => report(&format!("failed {error}")),
                     }
                 }
             })
@@ -226,52 +226,52 @@ pub(crate) fn run(order: &str) {
 
 /// What is done for a job: nothing, for a while.
 struct Work {
-    host: Telling,
+    host: ReportingHost,
     handler: Duration,
 }
 
 impl Work {
     async fn handle(&self, job: &Job) {
-        tell(&format!("handling {}", job.id()));
+        report(&format!("handling {}", job.id()));
         let half = self.handler / 2;
         let random = self.host.random() % (half.as_micros() as u64 + 1);
         self.host.sleep(half + Duration::from_micros(random)).await;
-        tell(&format!("settling {}", job.id()));
+        report(&format!("settling {}", job.id()));
     }
 }
 
 /// A queue of any form.
 enum Queue {
-    RowLock(RowLock<Telling>),
-    Lease(Lease<Telling>),
-    Advisory(Advisory<Telling>),
+    RowLock(RowLock<ReportingHost>),
+    Lease(Lease<ReportingHost>),
+    Advisory(Advisory<ReportingHost>),
 }
 
 /// Rows a claim.
 const LIMIT: u32 = 2;
 
 impl Queue {
-    fn open(order: &Order, keys: KeyTable) -> Result<Queue, ClaimError> {
-        let host = Telling(RealHost::new(order.name.as_str(), order.connector()));
-        let pool = Pool::new(host, order.tasks * LIMIT as usize);
-        let (dialect, table, mutation) = (order.dialect, order.table(), order.mutation);
-        Ok(match order.form {
-            Form::RowLock => {
+    fn open(config: &WorkerConfig, keys: KeyTable) -> Result<Queue, ClaimError> {
+        let host = ReportingHost(LiveHost::new(config.name.as_str(), config.connector()));
+        let pool = Pool::new(host, config.tasks * LIMIT as usize);
+        let (dialect, table, mutation) = (config.dialect, config.table(), config.mutation);
+        Ok(match config.strategy {
+            ClaimStrategy::RowLock => {
                 let options = RowLockOptions {
                     mutation,
                     ..RowLockOptions::default()
                 };
                 Queue::RowLock(RowLock::open(pool, dialect, table, options)?)
             }
-            Form::Lease => {
+            ClaimStrategy::Lease => {
                 let options = LeaseOptions {
-                    lease: LeaseLength::new(Duration::from_secs(1)),
+                    lease: LeaseDuration::new(Duration::from_secs(1)),
                     mutation,
                     ..LeaseOptions::default()
                 };
                 Queue::Lease(Lease::open(pool, dialect, table, options)?)
             }
-            Form::Advisory => {
+            ClaimStrategy::Advisory => {
                 let options = AdvisoryOptions {
                     keys,
                     mutation,
@@ -293,11 +293,11 @@ impl Queue {
                 for index in 0..ids.len() {
                     work.handle(&batch.jobs()[index]).await;
                     if let Err(error) = batch.settle(index, Settlement::Ack).await {
-                        concluded(&ids, Err(error))?;
+                        report_settlement(&ids, Err(error))?;
                         return Ok(ids.len());
                     }
                 }
-                concluded(&ids, batch.commit().await)?;
+                report_settlement(&ids, batch.commit().await)?;
                 Ok(ids.len())
             }
             Queue::Lease(queue) => {
@@ -306,7 +306,7 @@ impl Queue {
                 for mut delivery in deliveries {
                     work.handle(delivery.job()).await;
                     let id = delivery.job().id().clone();
-                    concluded(&[id], delivery.settle(Settlement::Ack).await)?;
+                    report_settlement(&[id], delivery.settle(Settlement::Ack).await)?;
                 }
                 Ok(claimed)
             }
@@ -316,7 +316,7 @@ impl Queue {
                 for mut delivery in deliveries {
                     work.handle(delivery.job()).await;
                     let id = delivery.job().id().clone();
-                    concluded(&[id], delivery.settle(Settlement::Ack).await)?;
+                    report_settlement(&[id], delivery.settle(Settlement::Ack).await)?;
                 }
                 Ok(claimed)
             }
@@ -325,14 +325,14 @@ impl Queue {
 }
 
 /// Tells how settlements ended; errors that tell of more than these rows are passed on.
-fn concluded(ids: &[Value], result: Result<(), ClaimError>) -> Result<(), ClaimError> {
+fn report_settlement(ids: &[Value], result: Result<(), ClaimError>) -> Result<(), ClaimError> {
     let word = match result {
         Ok(()) => "settled",
-        Err(error) if error.next() == Next::GiveUp => return Err(error),
+        Err(error) if error.recovery() == Recovery::GiveUp => return Err(error),
         Err(_) => "unsure",
     };
     for id in ids {
-        tell(&format!("{word} {id}"));
+        report(&format!("{word} {id}"));
     }
     Ok(())
 }

@@ -17,23 +17,23 @@ use std::collections::BTreeMap;
 use anstyle::Style;
 use rowlock_model::schedule::{Loss, Statement};
 
-use crate::frame::{Frame, Kind, Tone};
-use crate::layout::{cut, duration, filler, width};
+use crate::frame::{EventKind, Frame, Tone};
+use crate::layout::{duration, padding, truncate, width};
 use crate::shorten::{one_line, shorten};
 use crate::style::{Palette, paint};
 
 /// The narrowest useful column.
-const LANE_MIN: usize = 18;
+const MIN_COLUMN_WIDTH: usize = 18;
 /// Blanks between two columns.
 const GAP: usize = 2;
 
 /// What to draw, and how.
 #[derive(Clone, Debug)]
-pub struct Lanes<'a> {
+pub struct Timeline<'a> {
     /// The events, in order.
     pub frames: &'a [Frame],
     /// Indices of the events that make up a violation.
-    pub matters: &'a [usize],
+    pub highlighted: &'a [usize],
     /// A remark to an event, by index: what a replay saw instead, for example.
     pub notes: BTreeMap<usize, String>,
     /// Columns of the terminal.
@@ -44,12 +44,12 @@ pub struct Lanes<'a> {
     pub verbose: bool,
 }
 
-impl<'a> Lanes<'a> {
+impl<'a> Timeline<'a> {
     /// Lanes of `frames` without marks, remarks and colour.
-    pub fn new(frames: &'a [Frame], width: usize) -> Lanes<'a> {
-        Lanes {
+    pub fn new(frames: &'a [Frame], width: usize) -> Timeline<'a> {
+        Timeline {
             frames,
-            matters: &[],
+            highlighted: &[],
             notes: BTreeMap::new(),
             width,
             palette: Palette::plain(),
@@ -63,12 +63,12 @@ impl<'a> Lanes<'a> {
         if self.frames.is_empty() {
             return String::new();
         }
-        let mut drawing = Drawing::new(self);
+        let mut drawing = Renderer::new(self);
         drawing.header();
         for (index, frame) in self.frames.iter().enumerate() {
             drawing.frame(index, frame);
         }
-        let Drawing {
+        let Renderer {
             mut out, shortened, ..
         } = drawing;
         out.push_str(&self.statements(&shortened));
@@ -79,10 +79,11 @@ impl<'a> Lanes<'a> {
     fn outcomes(&self) -> String {
         let mut out = String::new();
         for (index, frame) in self.frames.iter().enumerate() {
-            if let Some(said) = &frame.outcome
-                && (said.tone == Tone::Refused || width(&said.text) > LANE_MIN)
+            if let Some(outcome_text) = &frame.outcome
+                && (outcome_text.tone == Tone::Failed
+                    || width(&outcome_text.text) > MIN_COLUMN_WIDTH)
             {
-                out.push_str(&format!("{:>6}  → {}\n", index + 1, said.text));
+                out.push_str(&format!("{:>6}  → {}\n", index + 1, outcome_text.text));
             }
         }
         if out.is_empty() {
@@ -125,7 +126,7 @@ impl<'a> Lanes<'a> {
                 out.push('\n');
             }
             out.push_str(&paint(self.palette.dim, &format!("{numbers:>column$}")));
-            out.push_str(&in_full(statement, column + 2));
+            out.push_str(&format_statement(statement, column + 2));
         }
         if self.verbose {
             out.push_str(&self.outcomes());
@@ -135,7 +136,7 @@ impl<'a> Lanes<'a> {
 }
 
 /// The text as written, indented, with its arguments.
-fn in_full(statement: &Statement, indent: usize) -> String {
+fn format_statement(statement: &Statement, indent: usize) -> String {
     let mut out = String::new();
     let lines: Vec<&str> = statement.sql.trim().lines().collect();
     // Blanks that all following lines share belong to the file the statement came from.
@@ -149,8 +150,8 @@ fn in_full(statement: &Statement, indent: usize) -> String {
         } else {
             shared.unwrap_or(0).min(line.len())
         };
-        let blanks = if i == 0 { 2 } else { indent };
-        out.push_str(format!("{:blanks$}{}", "", &line[cut..]).trim_end());
+        let leading = if i == 0 { 2 } else { indent };
+        out.push_str(format!("{:leading$}{}", "", &line[cut..]).trim_end());
         out.push('\n');
     }
     if !statement.args.is_empty() {
@@ -167,29 +168,29 @@ struct Cell {
 }
 
 /// The text under construction, and which sessions are blocked at this point.
-struct Drawing<'a> {
-    lanes: &'a Lanes<'a>,
+struct Renderer<'a> {
+    timeline: &'a Timeline<'a>,
     labels: Vec<&'a str>,
     blocked: Vec<bool>,
-    lane_width: usize,
+    column_width: usize,
     gutter: usize,
     shortened: Vec<bool>,
     out: String,
 }
 
-impl<'a> Drawing<'a> {
-    fn new(lanes: &'a Lanes<'a>) -> Drawing<'a> {
-        let labels = labels(lanes.frames);
-        let digits = lanes.frames.len().to_string().len().max(2);
+impl<'a> Renderer<'a> {
+    fn new(timeline: &'a Timeline<'a>) -> Renderer<'a> {
+        let labels = labels(timeline.frames);
+        let digits = timeline.frames.len().to_string().len().max(2);
         let gutter = 2 + digits + 2;
         let n = labels.len().max(1);
-        let room = lanes.width.saturating_sub(gutter + GAP * (n - 1)) / n;
-        Drawing {
-            lanes,
+        let room = timeline.width.saturating_sub(gutter + GAP * (n - 1)) / n;
+        Renderer {
+            timeline,
             blocked: vec![false; labels.len()],
-            lane_width: room.max(LANE_MIN),
+            column_width: room.max(MIN_COLUMN_WIDTH),
             gutter,
-            shortened: vec![false; lanes.frames.len()],
+            shortened: vec![false; timeline.frames.len()],
             labels,
             out: String::new(),
         }
@@ -198,46 +199,47 @@ impl<'a> Drawing<'a> {
     fn header(&mut self) {
         let mut line = " ".repeat(self.gutter);
         for (i, label) in self.labels.iter().enumerate() {
-            let label = cut(label, self.lane_width);
-            line.push_str(&paint(self.lanes.palette.strong, &label));
+            let label = truncate(label, self.column_width);
+            line.push_str(&paint(self.timeline.palette.strong, &label));
             if i + 1 < self.labels.len() {
-                line.push_str(&filler(&label, self.lane_width + GAP));
+                line.push_str(&padding(&label, self.column_width + GAP));
             }
         }
         self.push_line(&line);
     }
 
     fn frame(&mut self, index: usize, frame: &'a Frame) {
-        match full_width(frame) {
+        match full_width_text(frame) {
             Some(text) => self.full_width_line(index, frame, &text),
-            None => self.lane_rows(index, frame),
+            None => self.column_rows(index, frame),
         }
-        self.follow(frame);
+        self.update_blocked(frame);
     }
 
     /// Crashes, clock moves and the like concern more than one session: a line across all lanes.
     fn full_width_line(&mut self, index: usize, frame: &Frame, text: &str) {
-        let total = self.lane_width * self.labels.len() + GAP * self.labels.len().saturating_sub(1);
+        let total =
+            self.column_width * self.labels.len() + GAP * self.labels.len().saturating_sub(1);
         let head = format!("──── {text} ");
         let fill = "─".repeat(total.saturating_sub(width(&head)).max(4));
         let number = self.number(index);
-        let line = paint(self.lanes.palette.warn, &format!("{head}{fill}"));
+        let line = paint(self.timeline.palette.warn, &format!("{head}{fill}"));
         self.push_line(&format!("{number}{line}"));
         if let Some(statement) = &frame.statement {
-            let text = cut(&one_line(&statement.sql), total.max(LANE_MIN));
+            let text = truncate(&one_line(&statement.sql), total.max(MIN_COLUMN_WIDTH));
             self.shortened[index] = text != one_line(&statement.sql);
             self.push_line(&format!("{:gutter$}{text}", "", gutter = self.gutter));
         }
         self.note(index, 0);
     }
 
-    fn lane_rows(&mut self, index: usize, frame: &Frame) {
-        let lane = self
+    fn column_rows(&mut self, index: usize, frame: &Frame) {
+        let column_index = self
             .labels
             .iter()
             .position(|l| *l == &*frame.actor)
             .unwrap_or(0);
-        let (cells, shortened) = cells(frame, self.lane_width, self.lanes.palette);
+        let (cells, shortened) = cells(frame, self.column_width, self.timeline.palette);
         self.shortened[index] = shortened;
         for (row, cell) in cells.iter().enumerate() {
             let mut line = if row == 0 {
@@ -245,41 +247,41 @@ impl<'a> Drawing<'a> {
             } else {
                 " ".repeat(self.gutter)
             };
-            line.push_str(&self.row(lane, cell));
+            line.push_str(&self.row(column_index, cell));
             self.push_line(&line);
         }
-        self.note(index, lane);
+        self.note(index, column_index);
     }
 
     /// All lanes at one line: the cell in its own, bars where a session is blocked.
-    fn row(&self, lane: usize, cell: &Cell) -> String {
+    fn row(&self, column_index: usize, cell: &Cell) -> String {
         let mut line = String::new();
         for i in 0..self.labels.len() {
-            let (text, style) = if i == lane {
+            let (text, style) = if i == column_index {
                 (cell.text.as_str(), cell.style)
             } else if self.blocked[i] {
-                ("│", self.lanes.palette.warn)
+                ("│", self.timeline.palette.warn)
             } else {
                 ("", Style::new())
             };
             line.push_str(&paint(style, text));
             if i + 1 < self.labels.len() {
-                line.push_str(&filler(text, self.lane_width + GAP));
+                line.push_str(&padding(text, self.column_width + GAP));
             }
         }
         line
     }
 
-    fn note(&mut self, index: usize, lane: usize) {
-        let Some(note) = self.lanes.notes.get(&index) else {
+    fn note(&mut self, index: usize, column_index: usize) {
+        let Some(note) = self.timeline.notes.get(&index) else {
             return;
         };
         for text in note.lines() {
             let cell = Cell {
                 text: text.to_owned(),
-                style: self.lanes.palette.bad,
+                style: self.timeline.palette.bad,
             };
-            let row = self.row(lane, &cell);
+            let row = self.row(column_index, &cell);
             let indent = " ".repeat(self.gutter);
             self.push_line(&format!("{indent}{row}"));
         }
@@ -287,9 +289,12 @@ impl<'a> Drawing<'a> {
 
     fn number(&self, index: usize) -> String {
         let digits = self.gutter - 4;
-        let number = paint(self.lanes.palette.dim, &format!("{:>digits$}", index + 1));
-        let mark = if self.lanes.matters.contains(&index) {
-            paint(self.lanes.palette.bad, "●")
+        let number = paint(
+            self.timeline.palette.dim,
+            &format!("{:>digits$}", index + 1),
+        );
+        let mark = if self.timeline.highlighted.contains(&index) {
+            paint(self.timeline.palette.bad, "●")
         } else {
             " ".to_owned()
         };
@@ -297,15 +302,15 @@ impl<'a> Drawing<'a> {
     }
 
     /// Keeps track of who is blocked after this event.
-    fn follow(&mut self, frame: &Frame) {
-        let ended = matches!(frame.kind, Kind::Notice | Kind::Kill);
+    fn update_blocked(&mut self, frame: &Frame) {
+        let ended = matches!(frame.kind, EventKind::Notice | EventKind::Kill);
         for (label, blocked) in self.labels.iter().zip(&mut self.blocked) {
             if *label != &*frame.actor {
                 continue;
             }
-            match frame.outcome.as_ref().map(|said| said.tone) {
+            match frame.outcome.as_ref().map(|outcome_text| outcome_text.tone) {
                 Some(Tone::Waits) => *blocked = true,
-                Some(Tone::Done | Tone::Refused) => *blocked = false,
+                Some(Tone::Done | Tone::Failed) => *blocked = false,
                 None if ended => *blocked = false,
                 None => {}
             }
@@ -328,7 +333,7 @@ fn labels(frames: &[Frame]) -> Vec<&str> {
             continue;
         }
         // A crash names the process, which is no lane of its own if its sessions are.
-        if frame.kind == Kind::Crash {
+        if frame.kind == EventKind::Crash {
             continue;
         }
         let after_sibling = labels
@@ -344,19 +349,22 @@ fn labels(frames: &[Frame]) -> Vec<&str> {
 const OBSERVED_WIDTH: usize = 60;
 
 /// The text of an event that is drawn across all lanes.
-fn full_width(frame: &Frame) -> Option<String> {
+fn full_width_text(frame: &Frame) -> Option<String> {
     let actor = &frame.actor;
     let text = match frame.kind {
-        Kind::Crash => format!("{actor} crashes"),
-        Kind::Notice => format!("the server notices that {actor} is gone"),
-        Kind::Kill => format!("the server ends the session of {actor}"),
-        Kind::Advance(micros) => format!("the clock moves by {}", duration(micros)),
-        Kind::Observe => {
-            let outcome = frame.outcome.as_ref().map_or("", |said| &said.text);
+        EventKind::Crash => format!("{actor} crashes"),
+        EventKind::Notice => format!("the server notices that {actor} is gone"),
+        EventKind::Kill => format!("the server ends the session of {actor}"),
+        EventKind::Advance(micros) => format!("the clock moves by {}", duration(micros)),
+        EventKind::Observe => {
+            let outcome = frame
+                .outcome
+                .as_ref()
+                .map_or("", |outcome_text| &outcome_text.text);
             let step = frame.step.as_deref().unwrap_or_default();
-            format!("{step} → {}", cut(outcome, OBSERVED_WIDTH))
+            format!("{step} → {}", truncate(outcome, OBSERVED_WIDTH))
         }
-        Kind::Lose(loss) => {
+        EventKind::Lose(loss) => {
             let how = match loss {
                 Loss::NotArrived => "before its statement arrives",
                 Loss::ReplyLost => "after its statement took effect",
@@ -367,14 +375,14 @@ fn full_width(frame: &Frame) -> Option<String> {
                 None => format!("{actor} loses its connection {how}"),
             }
         }
-        Kind::Step
-        | Kind::Resume
-        | Kind::Continue
-        | Kind::Route(_)
-        | Kind::Deadlock
-        | Kind::Expire
-        | Kind::Late
-        | Kind::Cancel => {
+        EventKind::Step
+        | EventKind::Resume
+        | EventKind::Continue
+        | EventKind::Route(_)
+        | EventKind::Deadlock
+        | EventKind::Expire
+        | EventKind::Late
+        | EventKind::Cancel => {
             return None;
         }
     };
@@ -383,19 +391,22 @@ fn full_width(frame: &Frame) -> Option<String> {
 
 /// The lines of an event in its lane, and whether its statement was shortened.
 fn cells(frame: &Frame, limit: usize, palette: Palette) -> (Vec<Cell>, bool) {
-    let what = what(frame);
+    let action = action_text(frame);
     let (outcome, style) = match &frame.outcome {
         None => ("", Style::new()),
-        Some(said) => (said.text.as_str(), style_of(said.tone, palette)),
+        Some(outcome_text) => (
+            outcome_text.text.as_str(),
+            tone_style(outcome_text.tone, palette),
+        ),
     };
     let statement = match frame.kind {
-        Kind::Step | Kind::Late => frame.statement.as_ref(),
+        EventKind::Step | EventKind::Late => frame.statement.as_ref(),
         _ => None,
     };
     let sql = statement.map(|s| one_line(&s.sql)).unwrap_or_default();
-    let head = match (what.is_empty(), sql.is_empty()) {
-        (false, false) => format!("{what}: "),
-        _ => what,
+    let head = match (action.is_empty(), sql.is_empty()) {
+        (false, false) => format!("{action}: "),
+        _ => action,
     };
     let whole = format!("{head}{sql}");
     let both = if outcome.is_empty() {
@@ -414,7 +425,7 @@ fn cells(frame: &Frame, limit: usize, palette: Palette) -> (Vec<Cell>, bool) {
     }
     let room = limit.saturating_sub(width(&head));
     let first = if sql.is_empty() || room < 8 {
-        cut(head.trim_end_matches([':', ' ']), limit)
+        truncate(head.trim_end_matches([':', ' ']), limit)
     } else {
         format!("{head}{}", shorten(&sql, room))
     };
@@ -425,7 +436,7 @@ fn cells(frame: &Frame, limit: usize, palette: Palette) -> (Vec<Cell>, bool) {
     }];
     if !outcome.is_empty() {
         cells.push(Cell {
-            text: cut(&format!("→ {outcome}"), limit),
+            text: truncate(&format!("→ {outcome}"), limit),
             style,
         });
     }
@@ -434,32 +445,34 @@ fn cells(frame: &Frame, limit: usize, palette: Palette) -> (Vec<Cell>, bool) {
 
 /// A statement with its outcome on one line is coloured only where the outcome calls for it.
 fn joined_style(frame: &Frame, outcome: Style) -> Style {
-    match frame.outcome.as_ref().map(|said| said.tone) {
+    match frame.outcome.as_ref().map(|outcome_text| outcome_text.tone) {
         Some(Tone::Done) | None => Style::new(),
         Some(_) => outcome,
     }
 }
 
 /// What happens, before the statement: the step's name or a verb.
-fn what(frame: &Frame) -> String {
+fn action_text(frame: &Frame) -> String {
     let step = frame.step.as_deref().unwrap_or_default();
     let with = |verb: &str| format!("{step} {verb}").trim_start().to_owned();
     match frame.kind {
-        Kind::Resume | Kind::Continue => with("goes on"),
-        Kind::Route(backend) => with(&format!("on server connection {}", u16::from(backend) + 1)),
-        Kind::Deadlock => with("is the deadlock victim"),
-        Kind::Expire => with("runs into its timeout"),
-        Kind::Late => with("runs late"),
-        Kind::Cancel => with("is cancelled"),
-        Kind::Step if frame.statement.is_none() && step.is_empty() => "wakes".to_owned(),
+        EventKind::Resume | EventKind::Continue => with("goes on"),
+        EventKind::Route(backend) => {
+            with(&format!("on server connection {}", u16::from(backend) + 1))
+        }
+        EventKind::Deadlock => with("is the deadlock victim"),
+        EventKind::Expire => with("runs into its timeout"),
+        EventKind::Late => with("runs late"),
+        EventKind::Cancel => with("is cancelled"),
+        EventKind::Step if frame.statement.is_none() && step.is_empty() => "wakes".to_owned(),
         _ => step.to_owned(),
     }
 }
 
-fn style_of(tone: Tone, palette: Palette) -> Style {
+fn tone_style(tone: Tone, palette: Palette) -> Style {
     match tone {
         Tone::Done => palette.good,
-        Tone::Refused => palette.bad,
+        Tone::Failed => palette.bad,
         Tone::Waits => palette.warn,
     }
 }

@@ -3,13 +3,13 @@
 
 use expect_test::expect;
 use rowlock_model::schedule::{Choice, Event, ProcessId, RequestId, SessionId};
-use rowlock_model::{Column, DbError, Outcome, Reply, Value};
+use rowlock_model::{Column, DbError, Outcome, QueryResult, Value};
 
 use super::*;
 
 /// With a first line that is not indented: expectations lose the indentation that all lines share.
-fn shown(lanes: &Lanes<'_>) -> String {
-    format!("lanes:\n{}", lanes.render())
+fn render(timeline: &Timeline<'_>) -> String {
+    format!("lanes:\n{}", timeline.render())
 }
 
 fn statement(sql: &str, args: &[Value]) -> Option<Statement> {
@@ -41,30 +41,30 @@ fn bare(choice: Choice, actor: &str, step: Option<&str>, outcome: Option<Outcome
 }
 
 fn ok(tag: &str) -> Outcome {
-    Outcome::Done(Reply::tag(tag))
+    Outcome::Done(QueryResult::tag(tag))
 }
 
 fn affected(n: u64) -> Outcome {
-    Outcome::Done(Reply {
+    Outcome::Done(QueryResult {
         affected: n,
-        ..Reply::tag("UPDATE")
+        ..QueryResult::tag("UPDATE")
     })
 }
 
 fn one(value: i64) -> Outcome {
-    Outcome::Done(Reply {
+    Outcome::Done(QueryResult {
         columns: [Column {
             name: "id".into(),
             type_name: "int8".into(),
         }]
         .into(),
         rows: [[Value::Int(value)].into()].into(),
-        ..Reply::tag("SELECT")
+        ..QueryResult::tag("SELECT")
     })
 }
 
-fn waits(behind: &str) -> Outcome {
-    Outcome::Waits(vec![behind.to_owned()])
+fn waits(blocker: &str) -> Outcome {
+    Outcome::Waits(vec![blocker.to_owned()])
 }
 
 const LOOK: &str = "SELECT id FROM job WHERE state = 'ready' LIMIT 1";
@@ -90,9 +90,9 @@ fn race() -> Vec<Event> {
 #[test]
 fn waiting_is_a_bar_and_marked_steps_stand_out() {
     let events = race();
-    let frames = Frame::all(&events);
-    let mut lanes = Lanes::new(&frames, 80);
-    lanes.matters = &[3, 6];
+    let frames = Frame::from_events(&events);
+    let mut timeline = Timeline::new(&frames, 80);
+    timeline.highlighted = &[3, 6];
     expect![[r#"
         lanes:
               worker-1                              worker-2
@@ -112,11 +112,11 @@ fn waiting_is_a_bar_and_marked_steps_stand_out() {
           4, 5  UPDATE job SET state = 'running', owner = 'x'
                 WHERE id = 1
     "#]]
-    .assert_eq(&shown(&lanes));
+    .assert_eq(&render(&timeline));
 }
 
 #[test]
-fn faults_and_the_clock_go_across_all_lanes() {
+fn faults_and_clock_advances_span_all_columns() {
     let deadlock = DbError::postgres("40P01", "deadlock detected");
     let mut lost = step("b", "take", TAKE, affected(1));
     lost.choice = Choice::Lose(ProcessId(1), RequestId(1), Loss::ReplyLost);
@@ -154,11 +154,11 @@ fn faults_and_the_clock_go_across_all_lanes() {
           1, 2  UPDATE job SET state = 'running', owner = 'x'
                 WHERE id = 1
     "#]]
-    .assert_eq(&shown(&Lanes::new(&Frame::all(&events), 70)));
+    .assert_eq(&render(&Timeline::new(&Frame::from_events(&events), 70)));
 }
 
 #[test]
-fn narrow_lanes_keep_the_step_and_the_outcome() {
+fn narrow_columns_keep_the_step_and_the_outcome() {
     let mut events = race();
     events.push(step("reaper/2", "reap", TAKE, affected(0)));
     events.push(step("reaper", "look", LOOK, one(2)));
@@ -187,7 +187,7 @@ fn narrow_lanes_keep_the_step_and_the_outcome() {
         4, 5, 8  UPDATE job SET state = 'running', owner = 'x'
                  WHERE id = 1
     "#]]
-    .assert_eq(&shown(&Lanes::new(&Frame::all(&events), 40)));
+    .assert_eq(&render(&Timeline::new(&Frame::from_events(&events), 40)));
 }
 
 #[test]
@@ -210,10 +210,10 @@ fn arguments_messages_and_notes() {
     );
     first.step = None;
     let events = vec![first];
-    let frames = Frame::all(&events);
-    let mut lanes = Lanes::new(&frames, 60);
-    lanes.verbose = true;
-    lanes.notes.insert(0, "live: 1 affected".to_owned());
+    let frames = Frame::from_events(&events);
+    let mut timeline = Timeline::new(&frames, 60);
+    timeline.verbose = true;
+    timeline.notes.insert(0, "live: 1 affected".to_owned());
     expect![[r#"
         lanes:
               worker-1
@@ -226,25 +226,25 @@ fn arguments_messages_and_notes() {
 
              1  → error 23505: duplicate key value violates unique constraint "job_pkey"
     "#]]
-    .assert_eq(&shown(&lanes));
+    .assert_eq(&render(&timeline));
 }
 
 #[test]
-fn colour_changes_no_column() {
+fn color_does_not_affect_alignment() {
     let events = race();
-    let frames = Frame::all(&events);
-    let mut lanes = Lanes::new(&frames, 80);
-    lanes.matters = &[3, 6];
-    let plain = lanes.render();
-    lanes.palette = Palette::coloured();
-    let coloured = lanes.render();
-    assert_ne!(plain, coloured);
-    let stripped: String = anstyle_strip(&coloured);
+    let frames = Frame::from_events(&events);
+    let mut timeline = Timeline::new(&frames, 80);
+    timeline.highlighted = &[3, 6];
+    let plain = timeline.render();
+    timeline.palette = Palette::colored();
+    let colored = timeline.render();
+    assert_ne!(plain, colored);
+    let stripped: String = strip_ansi(&colored);
     assert_eq!(plain, stripped);
 }
 
 /// Removes `ESC [ .. m`.
-fn anstyle_strip(text: &str) -> String {
+fn strip_ansi(text: &str) -> String {
     let mut out = String::new();
     let mut chars = text.chars();
     while let Some(c) = chars.next() {

@@ -9,7 +9,7 @@ use rowlock_explorer::{Checkpoints, ExploreError, Explorer, OnProgress};
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_scenarios::{Case, Scenario};
 
-use crate::run::Mode;
+use crate::run::ExploreOptions;
 
 /// Where checkpoints are kept, and how often they are written.
 #[derive(Clone, Debug)]
@@ -17,12 +17,12 @@ pub struct Checkpoint {
     /// The checkpoint file. The search resumes from it if it exists.
     pub file: PathBuf,
     /// The interval between two checkpoints.
-    pub every: Duration,
+    pub interval: Duration,
 }
 
 /// What a checkpoint is of: another file, case or question has another name.
-pub(crate) fn name(scenario: &Scenario, case: &Case, mode: &Mode) -> String {
-    let asked: Vec<&str> = mode.guarantees.iter().map(|g| g.name()).collect();
+pub(crate) fn header(scenario: &Scenario, case: &Case, mode: &ExploreOptions) -> String {
+    let guarantees: Vec<&str> = mode.guarantees.iter().map(|g| g.name()).collect();
     let version = env!("CARGO_PKG_VERSION");
     let symmetry = mode.reductions.symmetry;
     let text = &scenario.source.text;
@@ -31,7 +31,7 @@ pub(crate) fn name(scenario: &Scenario, case: &Case, mode: &Mode) -> String {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
     });
     format!(
-        "rowlock {version}, {hash:016x} of {} bytes, {} {}, {asked:?}, symmetry {symmetry}\n",
+        "rowlock {version}, {hash:016x} of {} bytes, {} {}, {guarantees:?}, symmetry {symmetry}\n",
         text.len(),
         case.variant,
         case.key()
@@ -46,18 +46,21 @@ pub(crate) fn name(scenario: &Scenario, case: &Case, mode: &Mode) -> String {
 pub(crate) fn explore(
     explorer: Explorer,
     checkpoint: &Checkpoint,
-    whose: &str,
+    header: &str,
     progress: &mut OnProgress<'_>,
 ) -> Result<Result<Exploration, ExploreError>, String> {
-    let Checkpoint { file, every } = checkpoint;
-    let known = match fs::read(file) {
+    let Checkpoint {
+        file,
+        interval: every,
+    } = checkpoint;
+    let saved = match fs::read(file) {
         Ok(bytes) => Some(bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error.to_string()),
     };
-    let from = match &known {
+    let from = match &saved {
         None => None,
-        Some(bytes) => match bytes.strip_prefix(whose.as_bytes()) {
+        Some(bytes) => match bytes.strip_prefix(header.as_bytes()) {
             Some(rest) => Some(rest),
             None => {
                 return Err("this is a checkpoint of another case, question or version".to_owned());
@@ -75,7 +78,7 @@ pub(crate) fn explore(
     let mut save = |bytes: &[u8]| -> Result<(), String> {
         // A process that dies while it writes leaves the old checkpoint.
         let new = file.with_extension("new");
-        let written = fs::write(&new, [whose.as_bytes(), bytes].concat());
+        let written = fs::write(&new, [header.as_bytes(), bytes].concat());
         written
             .and_then(|()| fs::rename(&new, file))
             .map_err(|error| format!("the checkpoint cannot be written: {error}"))
@@ -84,9 +87,12 @@ pub(crate) fn explore(
         due: &mut due,
         save: &mut save,
     };
-    let result = explorer.long(from, &mut checkpoints, progress);
-    let open = |verdict: &Verdict| matches!(verdict, Verdict::Incomplete(_));
-    if result.as_ref().is_ok_and(|found| !open(&found.verdict)) {
+    let result = explorer.run_checkpointed(from, &mut checkpoints, progress);
+    let is_incomplete = |verdict: &Verdict| matches!(verdict, Verdict::Incomplete(_));
+    if result
+        .as_ref()
+        .is_ok_and(|found| !is_incomplete(&found.verdict))
+    {
         let _ = fs::remove_file(file);
     }
     Ok(result)

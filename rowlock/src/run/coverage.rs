@@ -5,24 +5,24 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use rowlock_engine::database::Answer;
-use rowlock_explorer::{Inspect, Monitor, Remark, Seen, What};
+use rowlock_engine::database::Response;
+use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
 use rowlock_model::{DbError, ErrorClass, Guarantee};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::actor::EVENT_NOTE;
 use rowlock_scenarios::scenario::{Body, Process, Property, Step, StepAction, Test, When};
-use rowlock_scenarios::script::Told;
+use rowlock_scenarios::script::PropertyEvent;
 use rowlock_scenarios::sql_text::statements;
 
 /// What was seen of each step and each event, over all interleavings.
 #[derive(Debug, Default)]
-pub(crate) struct Record {
+pub(crate) struct Coverage {
     /// One for each group of like processes.
     groups: Vec<Group>,
     /// For each process of the case, its place in `groups`.
     group_of: Vec<usize>,
     /// For each property, whether its event happened; true if it has none.
-    happened: Vec<bool>,
+    event_occurred: Vec<bool>,
     /// Nothing is left to be seen.
     complete: bool,
 }
@@ -32,28 +32,28 @@ struct Group {
     /// A process of the group; they differ in their label only.
     process: Process,
     /// As many as it has steps.
-    steps: Vec<Tried>,
+    steps: Vec<StepCoverage>,
     /// The step that a deadlock was first seen to end.
     deadlock: Option<usize>,
 }
 
 /// What became of a step.
 #[derive(Clone, Debug, Default)]
-enum Tried {
+enum StepCoverage {
     #[default]
-    Never,
+    NeverRun,
     /// Sent, and never answered but with errors; the first one, if it was answered.
-    InVain(Option<DbError>),
-    Done,
+    NeverSucceeded(Option<DbError>),
+    Succeeded,
 }
 
-impl Record {
+impl Coverage {
     /// Nothing was seen yet of `case`.
-    pub(crate) fn of(case: &Case) -> Record {
+    pub(crate) fn new(case: &Case) -> Coverage {
         let is_query = |property: &Property| matches!(property.test, Test::Sql(_));
-        let mut record = Record {
-            happened: case.properties.iter().map(is_query).collect(),
-            ..Record::default()
+        let mut record = Coverage {
+            event_occurred: case.properties.iter().map(is_query).collect(),
+            ..Coverage::default()
         };
         for process in &case.processes {
             let known = (record.groups.iter()).position(|g| g.process.group == process.group);
@@ -61,7 +61,7 @@ impl Record {
             if known.is_none() {
                 record.groups.push(Group {
                     process: process.clone(),
-                    steps: process.steps().iter().map(Tried::before).collect(),
+                    steps: process.steps().iter().map(StepCoverage::initial).collect(),
                     deadlock: None,
                 });
             }
@@ -69,14 +69,14 @@ impl Record {
         record
     }
 
-    fn see(&mut self, seen: &Seen<'_>) {
-        let Some(process) = seen.process else {
+    fn record(&mut self, observation: &Observation<'_>) {
+        let Some(process) = observation.process else {
             return;
         };
-        match seen.what {
-            What::Statement {
+        match observation.kind {
+            ObservationKind::Statement {
                 step: Some(step),
-                answer: Some(answer),
+                response: Some(answer),
                 ..
             } if answer
                 .error()
@@ -89,26 +89,26 @@ impl Record {
                 group.deadlock = group.deadlock.or(victim);
             }
             _ if self.complete => {}
-            What::Statement {
+            ObservationKind::Statement {
                 step: Some(step),
-                answer,
+                response: answer,
                 ..
             } => {
                 let group = self.group_of[usize::from(process.0)];
                 let group = &mut self.groups[group];
                 let steps = group.process.steps();
                 if let Some(at) = steps.iter().position(|s| *s.name == *step)
-                    && group.steps[at].take(answer)
+                    && group.steps[at].record(answer)
                 {
-                    self.complete = self.all_seen();
+                    self.complete = self.is_fully_covered();
                 }
             }
-            What::Note { name, values } if name == EVENT_NOTE => {
-                let told = Told::from_values(values).filter(|told| !told.ends);
-                let happened = told.and_then(|told| self.happened.get_mut(told.property));
+            ObservationKind::Emitted { name, values } if name == EVENT_NOTE => {
+                let event = PropertyEvent::from_values(values).filter(|event| !event.ends);
+                let happened = event.and_then(|event| self.event_occurred.get_mut(event.property));
                 if let Some(happened) = happened.filter(|happened| !**happened) {
                     *happened = true;
-                    self.complete = self.all_seen();
+                    self.complete = self.is_fully_covered();
                 }
             }
             _ => {}
@@ -116,10 +116,11 @@ impl Record {
     }
 }
 
-impl Record {
-    fn all_seen(&self) -> bool {
+impl Coverage {
+    fn is_fully_covered(&self) -> bool {
         let mut steps = self.groups.iter().flat_map(|group| &group.steps);
-        steps.all(|tried| matches!(tried, Tried::Done)) && self.happened.iter().all(|h| *h)
+        steps.all(|coverage| matches!(coverage, StepCoverage::Succeeded))
+            && self.event_occurred.iter().all(|h| *h)
     }
 
     /// What is worth saying beside a verdict that no property is violated, one sentence each.
@@ -128,19 +129,19 @@ impl Record {
         let mut notes: Vec<String> = (self.groups.iter())
             .flat_map(|group| group.notes(case, source))
             .collect();
-        notes.extend(self.events(case));
-        notes.extend(polls_asleep(case, asked));
-        notes.extend(nothing_asked(case).filter(|_| asked.is_empty()));
+        notes.extend(self.unexercised_event_notes(case));
+        notes.extend(sleeping_poll_note(case, asked));
+        notes.extend(no_property_note(case).filter(|_| asked.is_empty()));
         notes
     }
 
     /// Properties that allow an event which never happens.
-    fn events(&self, case: &Case) -> Vec<String> {
+    fn unexercised_event_notes(&self, case: &Case) -> Vec<String> {
         let is_actor = |process: &Process| matches!(process.body, Body::Actor { .. });
         if case.processes.iter().any(is_actor) {
             return Vec::new();
         }
-        let properties = case.properties.iter().zip(&self.happened);
+        let properties = case.properties.iter().zip(&self.event_occurred);
         let idle = properties.filter(|(property, happened)| match &property.test {
             // An event that must not happen at all is fine if it never does.
             Test::Event(event) => {
@@ -159,7 +160,7 @@ impl Record {
 }
 
 /// What helps against a verdict of `vacuous` for which the steps themselves give no reason.
-pub(crate) fn why_vacuous(case: &Case, reason: &str) -> Option<String> {
+pub(crate) fn vacuous_hint(case: &Case, reason: &str) -> Option<String> {
     let is_endless = |process: &&Process| match &process.body {
         Body::Steps(program) => program.repeat && program.until.is_none() && program.rounds == 0,
         Body::Actor { .. } => false,
@@ -179,7 +180,7 @@ pub(crate) fn why_vacuous(case: &Case, reason: &str) -> Option<String> {
 }
 
 /// `can finish` takes a run that sleeps when the clock may not move any more for one that would finish.
-fn polls_asleep(case: &Case, asked: &[Guarantee]) -> Option<String> {
+fn sleeping_poll_note(case: &Case, asked: &[Guarantee]) -> Option<String> {
     let sleeps = |step: &Step| matches!(step.action, StepAction::Sleep(_));
     let polls = |process: &&Process| match &process.body {
         Body::Steps(program) => program.repeat && program.steps.iter().any(sleeps),
@@ -195,7 +196,7 @@ fn polls_asleep(case: &Case, asked: &[Guarantee]) -> Option<String> {
     })
 }
 
-fn nothing_asked(case: &Case) -> Option<String> {
+fn no_property_note(case: &Case) -> Option<String> {
     let is_actor = |process: &Process| matches!(process.body, Body::Actor { .. });
     let asks = !case.properties.is_empty()
         || !case.guarantees.is_empty()
@@ -207,28 +208,30 @@ fn nothing_asked(case: &Case) -> Option<String> {
     })
 }
 
-impl Tried {
+impl StepCoverage {
     /// Only statements are watched.
-    fn before(step: &Step) -> Tried {
+    fn initial(step: &Step) -> StepCoverage {
         match step.action {
-            StepAction::Sql(_) | StepAction::Batch(_) => Tried::Never,
-            StepAction::Sleep(_) | StepAction::App(_) | StepAction::Close => Tried::Done,
+            StepAction::Sql(_) | StepAction::Batch(_) => StepCoverage::NeverRun,
+            StepAction::Sleep(_) | StepAction::App(_) | StepAction::Close => {
+                StepCoverage::Succeeded
+            }
         }
     }
 
     /// Takes note of an answer, or of a wait; says whether that is the first time that it worked.
-    fn take(&mut self, answer: Option<&Answer>) -> bool {
-        match (&*self, answer.map(Answer::error)) {
-            (Tried::Done, _) => false,
+    fn record(&mut self, answer: Option<&Response>) -> bool {
+        match (&*self, answer.map(Response::error)) {
+            (StepCoverage::Succeeded, _) => false,
             (_, Some(None)) => {
-                *self = Tried::Done;
+                *self = StepCoverage::Succeeded;
                 true
             }
-            (Tried::Never | Tried::InVain(None), error) => {
-                *self = Tried::InVain(error.flatten().cloned());
+            (StepCoverage::NeverRun | StepCoverage::NeverSucceeded(None), error) => {
+                *self = StepCoverage::NeverSucceeded(error.flatten().cloned());
                 false
             }
-            (Tried::InVain(Some(_)), _) => false,
+            (StepCoverage::NeverSucceeded(Some(_)), _) => false,
         }
     }
 }
@@ -238,41 +241,41 @@ impl Group {
         let name = &self.process.group;
         let mut notes = Vec::new();
         // What comes after a step that nobody gets past needs no note of its own.
-        let mut passable = true;
+        let mut reachable = true;
         let mut asleep = false;
-        let mut left_out: Vec<(&str, Vec<&str>)> = Vec::new();
-        for (step, tried) in self.process.steps().iter().zip(&self.steps) {
-            match (&step.action, tried) {
+        let mut skipped: Vec<(&str, Vec<&str>)> = Vec::new();
+        for (step, coverage) in self.process.steps().iter().zip(&self.steps) {
+            match (&step.action, coverage) {
                 (StepAction::Sleep(_), _) if case.bounds.clock == 0 => {
                     notes.push(format!(
                         "`{name}` never wakes up from `{}`: the time stands still; `bounds = {{ clock = 1 }}` \
                          lets it move once",
                         step.name
                     ));
-                    (passable, asleep) = (false, true);
+                    (reachable, asleep) = (false, true);
                 }
-                (_, Tried::Never) => {
+                (_, StepCoverage::NeverRun) => {
                     let when = step.when.as_ref().map(|when| &source[when.span.clone()]);
                     let when = when.unwrap_or_default();
-                    match left_out.last_mut().filter(|(last, _)| *last == when) {
+                    match skipped.last_mut().filter(|(last, _)| *last == when) {
                         Some((_, steps)) => steps.push(&step.name),
-                        None => left_out.push((when, vec![&step.name])),
+                        None => skipped.push((when, vec![&step.name])),
                     }
                 }
-                (_, Tried::InVain(Some(error))) => {
+                (_, StepCoverage::NeverSucceeded(Some(error))) => {
                     notes.push(format!(
                         "`{}` of `{name}` never succeeds: {error}",
                         step.name
                     ));
-                    passable = step.continue_on_error;
+                    reachable = step.continue_on_error;
                 }
                 _ => {}
             }
-            if !passable {
+            if !reachable {
                 break;
             }
         }
-        notes.extend(left_out.into_iter().map(|(when, steps)| {
+        notes.extend(skipped.into_iter().map(|(when, steps)| {
             let steps = steps.iter().map(|step| format!("`{step}`"));
             let steps = steps.collect::<Vec<_>>().join(", ");
             match when {
@@ -280,10 +283,10 @@ impl Group {
                 _ => format!("{steps} of `{name}` never runs: {when} is never true"),
             }
         }));
-        notes.extend(self.unnoticed_deadlock());
-        notes.extend(never_commits(&self.process, case));
+        notes.extend(self.unhandled_deadlock_note());
+        notes.extend(uncommitted_note(&self.process, case));
         if !asleep {
-            notes.extend(time_stands_still(&self.process, case));
+            notes.extend(frozen_clock_note(&self.process, case));
         }
         notes
     }
@@ -291,10 +294,10 @@ impl Group {
 
 impl Group {
     /// A deadlock that ends the process, while no property minds.
-    fn unnoticed_deadlock(&self) -> Option<String> {
+    fn unhandled_deadlock_note(&self) -> Option<String> {
         let step = &self.process.steps()[self.deadlock?];
-        let minded = step.continue_on_error || step.retry.contains(&ErrorClass::Deadlock);
-        (!minded).then(|| {
+        let handled = step.continue_on_error || step.retry.contains(&ErrorClass::Deadlock);
+        (!handled).then(|| {
             format!(
                 "a deadlock can end `{}` at `{}`; `--guarantee 'no deadlock'` shows how",
                 self.process.group, step.name
@@ -304,7 +307,7 @@ impl Group {
 }
 
 /// The functions that tell the time, as the databases name them.
-const CLOCKS: [&str; 10] = [
+const CLOCK_FUNCTIONS: [&str; 10] = [
     "now(",
     "current_timestamp",
     "clock_timestamp(",
@@ -318,7 +321,7 @@ const CLOCKS: [&str; 10] = [
 ];
 
 /// A search that depends on the time, in an exploration in which none passes: no lease ever runs out.
-fn time_stands_still(process: &Process, case: &Case) -> Option<String> {
+fn frozen_clock_note(process: &Process, case: &Case) -> Option<String> {
     if case.bounds.clock > 0 {
         return None;
     }
@@ -328,7 +331,10 @@ fn time_stands_still(process: &Process, case: &Case) -> Option<String> {
         };
         let sql = bound.text.text.to_lowercase();
         let condition = sql.find("where").map_or("", |at| &sql[at..]);
-        condition.contains(":now") || CLOCKS.iter().any(|clock| condition.contains(clock))
+        condition.contains(":now")
+            || CLOCK_FUNCTIONS
+                .iter()
+                .any(|clock| condition.contains(clock))
     };
     let step = process.steps().iter().find(by_time)?;
     Some(format!(
@@ -338,9 +344,9 @@ fn time_stands_still(process: &Process, case: &Case) -> Option<String> {
 }
 
 /// Transactions that are left open, one sentence each.
-pub(crate) fn left_open(case: &Case) -> Vec<String> {
+pub(crate) fn open_transaction_notes(case: &Case) -> Vec<String> {
     let mut notes: Vec<String> = (case.processes.iter())
-        .filter_map(|process| never_commits(process, case))
+        .filter_map(|process| uncommitted_note(process, case))
         .collect();
     // Processes of one group say the same.
     notes.dedup();
@@ -348,7 +354,7 @@ pub(crate) fn left_open(case: &Case) -> Vec<String> {
 }
 
 /// A transaction that its process begins and leaves open.
-fn never_commits(process: &Process, case: &Case) -> Option<String> {
+fn uncommitted_note(process: &Process, case: &Case) -> Option<String> {
     let first_words = |step: &Step| -> Vec<String> {
         let text = match &step.action {
             StepAction::Sql(bound) => &bound.text.text,
@@ -374,25 +380,30 @@ fn never_commits(process: &Process, case: &Case) -> Option<String> {
 }
 
 /// Fills a [`Record`]; no property, and no part of the explored state.
-pub(crate) struct Witness(pub(crate) Rc<RefCell<Record>>);
+pub(crate) struct CoverageMonitor(pub(crate) Rc<RefCell<Coverage>>);
 
-impl Monitor for Witness {
+impl Monitor for CoverageMonitor {
     type State = ();
 
     fn name(&self) -> &str {
         "what was put to the test"
     }
 
-    fn start(&self) {}
+    fn initial_state(&self) {}
 
-    fn see(&self, (): &mut (), _: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
-        Remark::Fine
+    fn observe(
+        &self,
+        (): &mut (),
+        _: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        MonitorResult::Ok
     }
 
     /// It is asked for every event, and that is all it needs: in which order events come does not
     /// matter to it, so none has to be tried in every order for its sake.
-    fn ignores(&self, seen: &Seen<'_>) -> bool {
-        self.0.borrow_mut().see(seen);
+    fn ignores(&self, observation: &Observation<'_>) -> bool {
+        self.0.borrow_mut().record(observation);
         true
     }
 

@@ -5,14 +5,14 @@ use rowlock_model::Dialect;
 use rowlock_model::verdict::Violation;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
-use rowlock_scenarios::sql_text::opaque_end;
+use rowlock_scenarios::sql_text::skip_quoted_or_comment;
 
 use crate::run::coverage;
 
 /// What is worth saying beside a violation, one sentence each.
 pub(crate) fn notes(case: &Case, violation: &Violation) -> Vec<String> {
     if violation.property == "stuck" {
-        return coverage::left_open(case);
+        return coverage::open_transaction_notes(case);
     }
     let property = (case.properties.iter()).find(|property| *property.name == *violation.property);
     let Some(Test::Sql(query)) = property.map(|property| &property.test) else {
@@ -40,7 +40,7 @@ fn always_returns_a_row(sql: &str, dialect: Dialect) -> bool {
     const AGGREGATES: [&str; 8] = [
         "count", "sum", "min", "max", "avg", "bool_and", "bool_or", "every",
     ];
-    const OTHERWISE: [&str; 9] = [
+    const ROW_COUNT_KEYWORDS: [&str; 9] = [
         "group",
         "having",
         "limit",
@@ -51,21 +51,21 @@ fn always_returns_a_row(sql: &str, dialect: Dialect) -> bool {
         "except",
         "over",
     ];
-    let outer = outside_parentheses(sql, dialect).to_lowercase();
+    let outer = top_level_text(sql, dialect).to_lowercase();
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
     let mut words = outer.split(|c| !is_word(c)).filter(|word| !word.is_empty());
     words.next() == Some("select")
         && words.next().is_some_and(|word| AGGREGATES.contains(&word))
-        && !words.any(|word| OTHERWISE.contains(&word))
+        && !words.any(|word| ROW_COUNT_KEYWORDS.contains(&word))
 }
 
 /// What lies in no parentheses; quoted texts, quoted names and comments are left out as well.
-fn outside_parentheses(sql: &str, dialect: Dialect) -> String {
+fn top_level_text(sql: &str, dialect: Dialect) -> String {
     let mut outside = String::new();
     let mut depth = 0usize;
     let mut at = 0;
     while let Some(c) = sql[at..].chars().next() {
-        if let Some(end) = opaque_end(sql, at, dialect) {
+        if let Some(end) = skip_quoted_or_comment(sql, at, dialect) {
             at = end;
             outside.push(' ');
             continue;
@@ -88,7 +88,7 @@ mod tests {
     use super::always_returns_a_row;
 
     #[test]
-    fn aggregates_without_a_condition_on_the_result() {
+    fn detects_unconditional_aggregates() {
         for sql in [
             "SELECT count(*) FROM job WHERE runs > 1",
             "select count(*) = 2 from seat",

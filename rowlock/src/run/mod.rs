@@ -47,20 +47,20 @@ use rowlock_scenarios::scenario::{Process, Step, StepAction, Test};
 use crate::database;
 
 pub use checkpoint::Checkpoint;
-use rowlock_engine::database::Answer;
+use rowlock_engine::database::Response;
 use rowlock_explorer::{
-    ExploreError, Explorer, Inspect, Monitor, OnProgress, Random, Reductions, Remark, Seen,
-    Strategy, What,
+    CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
+    OnProgress, Random, Reductions, Strategy,
 };
 pub use rowlock_scenarios::schedule::ScheduleFile;
 pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
 pub use schedule::{schedule_file, schedule_file_name};
 
-use crate::run::coverage::{Record, Witness};
+use crate::run::coverage::{Coverage, CoverageMonitor};
 
 /// How to explore.
 #[derive(Clone, Debug, Default)]
-pub struct Mode {
+pub struct ExploreOptions {
     /// Resource limits. Reaching one makes the verdict `incomplete`.
     pub limits: Limits,
     /// The state-space reductions to apply.
@@ -76,75 +76,80 @@ pub struct Mode {
     /// Asked of every case, beside what its file asks for.
     pub guarantees: Vec<Guarantee>,
     /// What few delays reach comes first.
-    pub anytime: bool,
+    pub iterative: bool,
     /// Whole runs instead of states.
-    pub run_by_run: bool,
+    pub dpor: bool,
     /// Where the search writes down how far it is.
     pub checkpoint: Option<Checkpoint>,
 }
 
 /// What came of it.
 #[derive(Debug)]
-pub enum Explored {
+pub enum CaseOutcome {
     /// A verdict, and what to know beside it.
     Done(Exploration, Vec<String>),
     /// The simulator does not model something that the case uses.
     Unsupported(Diagnostic),
     /// The file is wrong in a way that shows only when it is run.
-    Wrong(Diagnostic),
+    Invalid(Diagnostic),
 }
 
 /// Model-checks one case of a scenario on the simulated server that the case names.
 ///
 /// `on_progress` is called periodically. If it returns `Break(reason)`, the search stops and the
 /// verdict is `incomplete` with that reason. The time limit in `mode` is enforced as well.
-pub fn explore(
+pub fn check_case(
     scenario: &Scenario,
     case: &Case,
-    mode: &Mode,
+    options: &ExploreOptions,
     on_progress: &mut OnProgress<'_>,
-) -> Explored {
+) -> CaseOutcome {
     let pool_size = (case.pooler > 0).then_some(case.pooler);
     let Some(db) = database::simulator(case.database, pool_size) else {
         let message = format!(
             "{} is not enabled in the Cargo features of `rowlock`",
             case.database
         );
-        return Explored::Unsupported(Diagnostic::file(&*scenario.source.path, message));
+        return CaseOutcome::Unsupported(Diagnostic::file(&*scenario.source.path, message));
     };
     let explorer = match rowlock_sim::scenario::explorer(case, db, &|_, _, _| None) {
         Ok(explorer) => explorer,
         Err(error) => {
-            return Explored::Wrong(Diagnostic::file(&*scenario.source.path, error.to_string()));
+            return CaseOutcome::Invalid(Diagnostic::file(
+                &*scenario.source.path,
+                error.to_string(),
+            ));
         }
     };
-    let wrong = Rc::default();
-    let record = Rc::new(RefCell::new(Record::of(case)));
-    let mut explorer = explorer.limits(mode.limits.clone());
-    for guarantee in &mode.guarantees {
+    let invalid = Rc::default();
+    let record = Rc::new(RefCell::new(Coverage::new(case)));
+    let mut explorer = explorer.limits(options.limits.clone());
+    for guarantee in &options.guarantees {
         explorer = explorer.guarantee(*guarantee);
     }
-    let explorer = explorer.reductions(mode.reductions).monitor(WrongSql {
-        processes: case.processes.clone(),
-        found: Rc::clone(&wrong),
-    });
-    let explorer = explorer.monitor(Witness(Rc::clone(&record)));
-    let on_progress = &mut watch(mode, on_progress);
-    let result = match &mode.checkpoint {
-        None => run(explorer, mode, on_progress),
+    let explorer = explorer
+        .reductions(options.reductions)
+        .monitor(InvalidSqlMonitor {
+            processes: case.processes.clone(),
+            found: Rc::clone(&invalid),
+        });
+    let explorer = explorer.monitor(CoverageMonitor(Rc::clone(&record)));
+    let on_progress = &mut progress_callback(options, on_progress);
+    let result = match &options.checkpoint {
+        None => run(explorer, options, on_progress),
         Some(checkpoint) => {
-            let whose = checkpoint::name(scenario, case, mode);
-            match checkpoint::explore(explorer, checkpoint, &whose, on_progress) {
+            let identity = checkpoint::header(scenario, case, options);
+            match checkpoint::explore(explorer, checkpoint, &identity, on_progress) {
                 Ok(result) => result,
                 Err(message) => {
                     let path = checkpoint.file.display().to_string();
-                    return Explored::Wrong(Diagnostic::file(&*path, message));
+                    return CaseOutcome::Invalid(Diagnostic::file(&*path, message));
                 }
             }
         }
     };
-    if let Some(wrong) = wrong.take() {
-        return Explored::Wrong(wrong.diagnostic(scenario));
+    if let Some(invalid) = invalid.take() {
+        return CaseOutcome::Invalid(invalid.diagnostic(scenario));
     }
     // To the explorer, all rounds of a script are one.
     let result = result.map(|mut exploration| {
@@ -153,48 +158,50 @@ pub fn explore(
     });
     match result {
         Ok(exploration) => match &exploration.verdict {
-            Verdict::Unsupported(what) => Explored::Unsupported(unsupported(scenario, case, what)),
+            Verdict::Unsupported(description) => {
+                CaseOutcome::Unsupported(diagnose_unsupported(scenario, case, description))
+            }
             Verdict::Holds | Verdict::Vacuous(_) => {
                 let record = record.borrow();
-                let mut notes = record.notes(case, &mode.guarantees, &scenario.source.text);
+                let mut notes = record.notes(case, &options.guarantees, &scenario.source.text);
                 if let Verdict::Vacuous(reason) = &exploration.verdict
                     && notes.is_empty()
                 {
-                    notes.extend(coverage::why_vacuous(case, reason));
+                    notes.extend(coverage::vacuous_hint(case, reason));
                 }
-                Explored::Done(exploration, notes)
+                CaseOutcome::Done(exploration, notes)
             }
             Verdict::Violated(violation) => {
                 let notes = hints::notes(case, violation);
-                Explored::Done(exploration, notes)
+                CaseOutcome::Done(exploration, notes)
             }
-            Verdict::Incomplete(_) => Explored::Done(exploration, Vec::new()),
+            Verdict::Incomplete(_) => CaseOutcome::Done(exploration, Vec::new()),
         },
-        Err(error) => failed(scenario, case, &error),
+        Err(error) => diagnose_error(scenario, case, &error),
     }
 }
 
 fn run(
     explorer: Explorer,
-    mode: &Mode,
+    options: &ExploreOptions,
     on_progress: &mut OnProgress<'_>,
 ) -> Result<Exploration, ExploreError> {
-    match mode.random {
-        None if mode.anytime => explorer.anytime(on_progress),
-        None if mode.run_by_run => explorer.run_by_run(on_progress),
+    match options.random {
+        None if options.iterative => explorer.run_delay_bounded(on_progress),
+        None if options.dpor => explorer.run_dpor(on_progress),
         // Nothing left out: the number of interleavings can be told.
-        None if mode.reductions == Reductions::NONE => {
+        None if options.reductions == Reductions::NONE => {
             Ok(explorer.run_detailed(on_progress)?.exploration)
         }
         None => explorer.run_with(on_progress),
         Some(executions) => {
-            let seed = mode.seed;
+            let seed = options.seed;
             explorer.random(
                 Random {
                     seed,
                     executions,
-                    strategy: mode.strategy,
-                    coverage: mode.coverage,
+                    strategy: options.strategy,
+                    coverage: options.coverage,
                 },
                 on_progress,
             )
@@ -203,12 +210,12 @@ fn run(
 }
 
 /// Wraps a progress callback so that it also stops the search at the time limit.
-fn watch<'a>(
-    mode: &'a Mode,
+fn progress_callback<'a>(
+    options: &'a ExploreOptions,
     on_progress: &'a mut OnProgress<'_>,
 ) -> impl FnMut(&rowlock_explorer::Progress) -> ControlFlow<String> + 'a {
     let start = Instant::now();
-    let time_limit = Duration::from_millis(mode.limits.time_ms);
+    let time_limit = Duration::from_millis(options.limits.time_ms);
     move |seen| {
         on_progress(seen)?;
         if !time_limit.is_zero() && start.elapsed() > time_limit {
@@ -219,37 +226,40 @@ fn watch<'a>(
 }
 
 /// Why an exploration could not be carried out, at its place in the file.
-fn failed(scenario: &Scenario, case: &Case, error: &ExploreError) -> Explored {
+fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> CaseOutcome {
     let mut diagnostic = Diagnostic::file(&*scenario.source.path, error.to_string());
     match error {
-        ExploreError::Sql { what, error } => {
-            diagnostic.span = outside_of_steps(case, what, error.position);
+        ExploreError::Sql {
+            context: description,
+            error,
+        } => {
+            diagnostic.span = locate_non_step_sql(case, description, error.position);
             if diagnostic.span.is_some() {
                 diagnostic.source = scenario.source.text.to_string();
             }
-            Explored::Wrong(diagnostic)
+            CaseOutcome::Invalid(diagnostic)
         }
         ExploreError::Text { span, .. } => {
             diagnostic.span = Some(span.clone());
             diagnostic.source = scenario.source.text.to_string();
-            Explored::Wrong(diagnostic)
+            CaseOutcome::Invalid(diagnostic)
         }
-        _ => Explored::Wrong(diagnostic),
+        _ => CaseOutcome::Invalid(diagnostic),
     }
 }
 
 /// What is not modelled, at its place in the file.
-fn unsupported(scenario: &Scenario, case: &Case, what: &Unsupported) -> Diagnostic {
-    let mut diagnostic = Diagnostic::file(&*scenario.source.path, what.what.clone());
-    let at = what.position.unwrap_or(0);
+fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsupported) -> Diagnostic {
+    let mut diagnostic = Diagnostic::file(&*scenario.source.path, description.what.clone());
+    let at = description.position.unwrap_or(0);
     let steps = case.processes.iter().flat_map(|process| process.steps());
-    let mut spans = steps.filter_map(|step| match (&step.action, &what.sql) {
+    let mut spans = steps.filter_map(|step| match (&step.action, &description.sql) {
         (StepAction::Sql(bound), Some(sql)) if bound.sql == *sql => Some(bound.locate(at)),
         (StepAction::Batch(text), Some(sql)) if text.text == *sql => Some(text.locate(at..at + 1)),
         _ => None,
     });
-    let span = spans.next().or_else(|| match &what.sql {
-        None => outside_of_steps(case, &what.what, what.position),
+    let span = spans.next().or_else(|| match &description.sql {
+        None => locate_non_step_sql(case, &description.what, description.position),
         Some(_) => None,
     });
     if span.is_some() {
@@ -262,8 +272,8 @@ fn unsupported(scenario: &Scenario, case: &Case, what: &Unsupported) -> Diagnost
 
 /// Where SQL stands that is no step. The explorer says in words what it ran, at the beginning of
 /// `what`: the set-up, the query of a property, the script of a connection.
-fn outside_of_steps(case: &Case, what: &str, at: Option<usize>) -> Option<Range<usize>> {
-    let is = |kind: &str, name: &str| what.starts_with(&format!("{kind} `{name}`"));
+fn locate_non_step_sql(case: &Case, description: &str, at: Option<usize>) -> Option<Range<usize>> {
+    let is = |kind: &str, name: &str| description.starts_with(&format!("{kind} `{name}`"));
     let property = case
         .properties
         .iter()
@@ -272,7 +282,7 @@ fn outside_of_steps(case: &Case, what: &str, at: Option<usize>) -> Option<Range<
         Some(Test::Sql(text)) => text,
         // Its bindings are sent as placeholders, so that positions are others.
         Some(Test::Event(event)) => return Some(event.query.as_ref()?.text.span.clone()),
-        None if what.starts_with("the set-up") => case.setup.as_ref()?,
+        None if description.starts_with("the set-up") => case.setup.as_ref()?,
         None => {
             let mut processes = case.processes.iter();
             let process = processes.find(|p| is("the connect script of", &p.label))?;
@@ -283,20 +293,20 @@ fn outside_of_steps(case: &Case, what: &str, at: Option<usize>) -> Option<Range<
 }
 
 /// Statements that can never have worked: no program is written so that it meets these errors.
-struct WrongSql {
+struct InvalidSqlMonitor {
     processes: Vec<Process>,
-    found: Rc<RefCell<Option<Wrong>>>,
+    found: Rc<RefCell<Option<InvalidStep>>>,
 }
 
 /// Such a statement.
 #[derive(Debug)]
-struct Wrong {
+struct InvalidStep {
     step: Step,
     error: DbError,
 }
 
 /// Whether a statement has a syntax error or names what does not exist.
-fn is_wrong(error: &DbError) -> bool {
+fn is_invalid_sql(error: &DbError) -> bool {
     match &*error.code {
         // PostgreSQL's class 42 as far as it is about names and types.
         "42601" | "42P01" | "42703" | "42804" | "42883" | "42P02" | "42P18" => true,
@@ -317,62 +327,67 @@ fn is_wrong(error: &DbError) -> bool {
     }
 }
 
-impl WrongSql {
-    fn wrong(&self, process: ProcessId, step: &str, answer: &Answer) -> Option<Wrong> {
-        let error = match answer {
-            Answer::Exec(result) => result.as_ref().err(),
-            Answer::Batch(Ok(batch)) => batch.error.as_ref(),
-            Answer::Batch(Err(error)) => Some(error),
+impl InvalidSqlMonitor {
+    fn detect(&self, process: ProcessId, step: &str, response: &Response) -> Option<InvalidStep> {
+        let error = match response {
+            Response::Exec(result) => result.as_ref().err(),
+            Response::Batch(Ok(batch)) => batch.error.as_ref(),
+            Response::Batch(Err(error)) => Some(error),
         }?;
         let steps = self.processes.get(usize::from(process.0))?.steps();
         let step = steps.iter().find(|s| *s.name == *step)?;
         let expected = step.continue_on_error || step.retry.contains(&error.class);
-        (!expected && is_wrong(error)).then(|| Wrong {
+        (!expected && is_invalid_sql(error)).then(|| InvalidStep {
             step: step.clone(),
             error: error.clone(),
         })
     }
 }
 
-impl Monitor for WrongSql {
+impl Monitor for InvalidSqlMonitor {
     type State = ();
 
     fn name(&self) -> &str {
         "the SQL is right"
     }
 
-    fn start(&self) {}
+    fn initial_state(&self) {}
 
-    fn see(&self, (): &mut (), seen: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
-        let What::Statement {
+    fn observe(
+        &self,
+        (): &mut (),
+        seen: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        let ObservationKind::Statement {
             step: Some(step),
-            answer: Some(answer),
+            response: Some(response),
             ..
-        } = seen.what
+        } = seen.kind
         else {
-            return Remark::Fine;
+            return MonitorResult::Ok;
         };
-        match seen.process.and_then(|p| self.wrong(p, step, answer)) {
-            None => Remark::Fine,
-            Some(wrong) => {
-                let detail = wrong.error.to_string();
-                self.found.borrow_mut().get_or_insert(wrong);
-                Remark::Violated(detail)
+        match seen.process.and_then(|p| self.detect(p, step, response)) {
+            None => MonitorResult::Ok,
+            Some(invalid) => {
+                let detail = invalid.error.to_string();
+                self.found.borrow_mut().get_or_insert(invalid);
+                MonitorResult::Violated(detail)
             }
         }
     }
 
-    fn ignores(&self, seen: &Seen<'_>) -> bool {
-        let What::Statement {
+    fn ignores(&self, seen: &Observation<'_>) -> bool {
+        let ObservationKind::Statement {
             step: Some(step),
-            answer: Some(answer),
+            response: Some(response),
             ..
-        } = seen.what
+        } = seen.kind
         else {
             return true;
         };
-        let wrong = seen.process.and_then(|p| self.wrong(p, step, answer));
-        wrong.is_none()
+        let invalid = seen.process.and_then(|p| self.detect(p, step, response));
+        invalid.is_none()
     }
 
     fn is_symmetric(&self) -> bool {
@@ -380,7 +395,7 @@ impl Monitor for WrongSql {
     }
 }
 
-impl Wrong {
+impl InvalidStep {
     fn diagnostic(&self, scenario: &Scenario) -> Diagnostic {
         let at = self.error.position.unwrap_or(0);
         let span = match &self.step.action {
@@ -395,16 +410,16 @@ impl Wrong {
             title: self.error.message.to_string(),
             span: Some(span),
             label: format!("{} in step `{}`", self.error.code, self.step.name),
-            help: self.cast(),
+            help: self.cast_hint(),
         }
     }
 
     /// What helps where a binding is text because its value has no type of its own here.
-    fn cast(&self) -> Option<String> {
+    fn cast_hint(&self) -> Option<String> {
         let StepAction::Sql(bound) = &self.step.action else {
             return None;
         };
-        let wanted = not_text(&self.error.message).filter(|_| !bound.args.is_empty())?;
+        let wanted = mismatched_type(&self.error.message).filter(|_| !bound.args.is_empty())?;
         Some(format!(
             "a binding whose value has no type of its own here is text; cast it: `:name::{wanted}`"
         ))
@@ -412,7 +427,7 @@ impl Wrong {
 }
 
 /// The other type in PostgreSQL's message that something is text and does not fit.
-fn not_text(message: &str) -> Option<&str> {
+fn mismatched_type(message: &str) -> Option<&str> {
     if let Some(types) = message.strip_prefix("operator does not exist: ") {
         let left = types.strip_suffix(" text").and_then(|t| t.rsplit_once(' '));
         let right = types.strip_prefix("text ").and_then(|t| t.split_once(' '));

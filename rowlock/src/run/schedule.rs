@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use rowlock_engine::server_ids::numbers_of;
+use rowlock_engine::server_ids::server_ids_in;
 use rowlock_model::verdict::Violation;
 use rowlock_reports::Case as Named;
 use rowlock_scenarios::scenario::{Test, When};
@@ -23,7 +23,7 @@ pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) ->
         variant: case.variant.clone(),
         property: violation.property.as_str().into(),
         detail: violation.detail.as_str().into(),
-        check: check(case, &violation.property),
+        check: check_query(case, &violation.property),
         database: case.database,
         isolation: case.isolation,
         bounds: case.bounds.clone(),
@@ -34,12 +34,12 @@ pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) ->
         setup: case.setup.as_ref().map(|script| script.text.clone()),
         schedule: violation.schedule.clone(),
         matters: violation.matters.clone(),
-        numbers: numbers_of(case.database, &violation.schedule),
+        server_ids: server_ids_in(case.database, &violation.schedule),
     }
 }
 
 /// The query of a property that must return no row.
-fn check(case: &Case, property: &str) -> Option<std::sync::Arc<str>> {
+fn check_query(case: &Case, property: &str) -> Option<std::sync::Arc<str>> {
     let property = case.properties.iter().find(|p| *p.name == *property)?;
     match (&property.test, property.when) {
         (Test::Sql(sql), When::Always | When::AtEnd) => Some(sql.text.clone()),

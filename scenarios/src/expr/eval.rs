@@ -39,7 +39,7 @@ impl Expr {
             }),
             Node::Negate(x) => match x.value(env)? {
                 Value::Null => Ok(Value::Null),
-                Value::Int(i) => self.in_range(i.checked_neg()),
+                Value::Int(i) => self.check_overflow(i.checked_neg()),
                 other => Err(self.error(format!("`{other}` is not an integer"))),
             },
             Node::IsNull(x, negated) => Ok(Value::Bool(x.value(env)?.is_null() != *negated)),
@@ -93,7 +93,7 @@ impl Expr {
             let (Value::Int(l), Value::Int(r)) = (&l, &r) else {
                 return Err(self.error(format!("`{l}` and `{r}` are not both integers")));
             };
-            return self.in_range(match operator {
+            return self.check_overflow(match operator {
                 Add => l.checked_add(*r),
                 Subtract => l.checked_sub(*r),
                 _ => l.checked_mul(*r),
@@ -111,7 +111,7 @@ impl Expr {
         }))
     }
 
-    fn in_range(&self, value: Option<i64>) -> Result<Value, EvalError> {
+    fn check_overflow(&self, value: Option<i64>) -> Result<Value, EvalError> {
         value
             .map(Value::Int)
             .ok_or_else(|| self.error("the integer leaves 64 bits".into()))
@@ -130,7 +130,7 @@ fn compare(left: &Value, right: &Value) -> Option<Ordering> {
     use rust_decimal::Decimal;
     use rust_decimal::prelude::ToPrimitive;
 
-    if Kind::of(left) != Kind::of(right) {
+    if Kind::from_value(left) != Kind::from_value(right) {
         return None;
     }
     let decimal = |v: &Value| match v {

@@ -81,7 +81,7 @@ pub enum Name {
     /// A result of a step of the process, by slot of its [`Layout`].
     Result(usize),
     /// In an event: the step that was just done.
-    Done(Attribute),
+    CurrentStep(Attribute),
 }
 
 /// What can be asked of the result of a step.
@@ -105,7 +105,7 @@ pub enum Attribute {
 
 impl Attribute {
     /// By the name that follows the dot; a quoted one is always a column.
-    pub(crate) fn named(name: &str, quoted: bool, event: bool) -> Attribute {
+    pub(crate) fn from_name(name: &str, quoted: bool, event: bool) -> Attribute {
         match name {
             _ if quoted => Attribute::Column(name.into()),
             "rows" => Attribute::Rows,
@@ -152,7 +152,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) fn of(value: &Value) -> Kind {
+    pub(crate) fn from_value(value: &Value) -> Kind {
         match value {
             Value::Int(_) | Value::Float(_) | Value::Decimal(_) => Kind::Number,
             Value::Text(_) => Kind::Text,
@@ -172,7 +172,7 @@ impl Kind {
         }
     }
 
-    pub(crate) fn fits(self, other: Kind) -> bool {
+    pub(crate) fn is_compatible_with(self, other: Kind) -> bool {
         self == other || self == Kind::Unknown || other == Kind::Unknown
     }
 }

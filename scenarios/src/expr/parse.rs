@@ -18,7 +18,11 @@ pub(crate) type Resolve<'a> = dyn FnMut(&Path<'_>) -> Result<(Name, Kind), Strin
 
 /// Parses an expression. `resolve` gives the meaning of each name and its type, or says in words why
 /// there is no such name.
-pub(crate) fn parse(text: &Text, wanted: Kind, resolve: &mut Resolve<'_>) -> Result<Expr, Problem> {
+pub(crate) fn parse(
+    text: &Text,
+    expected: Kind,
+    resolve: &mut Resolve<'_>,
+) -> Result<Expr, Problem> {
     let tokens = tokenize(text)?;
     let mut parser = Parser {
         text,
@@ -32,10 +36,10 @@ pub(crate) fn parse(text: &Text, wanted: Kind, resolve: &mut Resolve<'_>) -> Res
     if *token != Token::End {
         return Err(parser.problem(span, "expected an operator or the end of the expression"));
     }
-    if !kind.fits(wanted) {
+    if !kind.is_compatible_with(expected) {
         return Err(Problem::new(
             expr.span,
-            format!("expected {}, this is {}", wanted.name(), kind.name()),
+            format!("expected {}, this is {}", expected.name(), kind.name()),
         ));
     }
     Ok(expr)
@@ -56,10 +60,10 @@ const SYMBOLS: [&str; 15] = [
 ];
 
 /// The strength of the comparisons among the operators.
-const COMPARISON: u8 = 3;
+const COMPARISON_PRECEDENCE: u8 = 3;
 
 /// Nesting that a file may use; the parser is recursive.
-const DEPTH: usize = 64;
+const MAX_DEPTH: usize = 64;
 
 fn tokenize(text: &Text) -> Result<Vec<(Token, Range<usize>)>, Problem> {
     let source = &*text.text;
@@ -71,13 +75,13 @@ fn tokenize(text: &Text) -> Result<Vec<(Token, Range<usize>)>, Problem> {
             at += c.len_utf8();
             continue;
         } else if c.is_ascii_digit() {
-            at += run(&source[at..], |c| c.is_ascii_alphanumeric() || c == '_');
+            at += prefix_len(&source[at..], |c| c.is_ascii_alphanumeric() || c == '_');
             let number = source[start..at]
                 .parse()
                 .map_err(|_| Problem::new(text.locate(start..at), "not an integer of 64 bits"))?;
             Token::Number(number)
         } else if is_word_start(c) {
-            at += run(&source[at..], is_word);
+            at += prefix_len(&source[at..], is_word);
             Token::Word(source[start..at].to_owned())
         } else if c == '\'' || c == '"' {
             let (value, length) = quoted(&source[at..], c).ok_or_else(|| {
@@ -112,7 +116,7 @@ pub(crate) fn is_word(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-fn run(s: &str, accept: impl Fn(char) -> bool) -> usize {
+fn prefix_len(s: &str, accept: impl Fn(char) -> bool) -> usize {
     s.find(|c| !accept(c)).unwrap_or(s.len())
 }
 
@@ -193,25 +197,25 @@ impl Parser<'_> {
     /// Operators that bind at least as tightly as `level`.
     fn binary(&mut self, level: u8) -> Result<(Expr, Kind), Problem> {
         self.depth += 1;
-        if self.depth > DEPTH {
+        if self.depth > MAX_DEPTH {
             let span = self.peek().1;
             return Err(self.problem(span, "nested too deeply"));
         }
         let mut left = self.unary(level)?;
-        while let Some((operator, strength)) = self.operator() {
-            if strength < level {
+        while let Some((operator, precedence)) = self.operator() {
+            if precedence < level {
                 break;
             }
             let (_, span) = self.take();
-            if strength == COMPARISON && left.0.is_comparison() {
+            if precedence == COMPARISON_PRECEDENCE && left.0.is_comparison() {
                 let message = "comparisons cannot be chained";
                 return Err(self.problem(span, message).help("join them with `and`"));
             }
-            let right = self.binary(strength + 1)?;
+            let right = self.binary(precedence + 1)?;
             left = self.combine(operator, left, right)?;
         }
         while level <= 3 && self.at_word("is") {
-            left = self.is_null(left)?;
+            left = self.parse_is_null(left)?;
         }
         self.depth -= 1;
         Ok(left)
@@ -250,17 +254,17 @@ impl Parser<'_> {
         use Operator::{Add, And, Multiply, Or, Subtract};
         let kind = match operator {
             Or | And => {
-                self.demand(&left, left_kind, Kind::Bool)?;
-                self.demand(&right, right_kind, Kind::Bool)?;
+                self.expect_kind(&left, left_kind, Kind::Bool)?;
+                self.expect_kind(&right, right_kind, Kind::Bool)?;
                 Kind::Bool
             }
             Add | Subtract | Multiply => {
-                self.demand(&left, left_kind, Kind::Number)?;
-                self.demand(&right, right_kind, Kind::Number)?;
+                self.expect_kind(&left, left_kind, Kind::Number)?;
+                self.expect_kind(&right, right_kind, Kind::Number)?;
                 Kind::Number
             }
             _ => {
-                if !left_kind.fits(right_kind) {
+                if !left_kind.is_compatible_with(right_kind) {
                     return Err(Problem::new(
                         left.span.start..right.span.end,
                         format!(
@@ -278,17 +282,17 @@ impl Parser<'_> {
         Ok((Expr { node, span }, kind))
     }
 
-    fn demand(&self, expr: &Expr, kind: Kind, wanted: Kind) -> Result<(), Problem> {
-        if kind.fits(wanted) {
+    fn expect_kind(&self, expr: &Expr, kind: Kind, expected: Kind) -> Result<(), Problem> {
+        if kind.is_compatible_with(expected) {
             return Ok(());
         }
         Err(Problem::new(
             expr.span.clone(),
-            format!("expected {}, this is {}", wanted.name(), kind.name()),
+            format!("expected {}, this is {}", expected.name(), kind.name()),
         ))
     }
 
-    fn is_null(&mut self, (operand, _): (Expr, Kind)) -> Result<(Expr, Kind), Problem> {
+    fn parse_is_null(&mut self, (operand, _): (Expr, Kind)) -> Result<(Expr, Kind), Problem> {
         self.take();
         let negated = self.take_word("not");
         let span = self.peek().1;
@@ -304,7 +308,7 @@ impl Parser<'_> {
         let start = self.text.locate(self.peek().1).start;
         if level <= 2 && self.take_word("not") {
             let (operand, kind) = self.binary(2)?;
-            self.demand(&operand, kind, Kind::Bool)?;
+            self.expect_kind(&operand, kind, Kind::Bool)?;
             let span = start..operand.span.end;
             return Ok((
                 Expr {
@@ -316,7 +320,7 @@ impl Parser<'_> {
         }
         if self.take_symbol("-") {
             let (operand, kind) = self.binary(6)?;
-            self.demand(&operand, kind, Kind::Number)?;
+            self.expect_kind(&operand, kind, Kind::Number)?;
             let span = start..operand.span.end;
             return Ok((
                 Expr {
@@ -355,14 +359,14 @@ impl Parser<'_> {
             },
             Token::End => return Err(self.problem(bytes, "expected a value")),
             Token::Quoted(_) => {
-                let advice = "text is written in single quotes";
-                return Err(self.problem(bytes, "expected a value").help(advice));
+                let hint = "text is written in single quotes";
+                return Err(self.problem(bytes, "expected a value").help(hint));
             }
             Token::Symbol(s) => {
                 return Err(self.problem(bytes, format!("expected a value, found `{s}`")));
             }
         };
-        let kind = Kind::of(&value);
+        let kind = Kind::from_value(&value);
         let node = Node::Literal(value);
         Ok((Expr { node, span }, kind))
     }

@@ -11,14 +11,14 @@ mod run;
 
 use std::path::{Path, PathBuf};
 
-use crate::harness::{Stage, StageError};
+use crate::harness::{Harness, HarnessError};
 
 /// Why a script was not run to its end.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TestError {
     /// The stage failed.
     #[error("{0}")]
-    Stage(#[from] StageError),
+    Harness(#[from] HarnessError),
     /// The script uses something that is not carried out, or that the simulator does not model.
     #[error("unsupported: {0}")]
     Unsupported(String),
@@ -58,8 +58,8 @@ pub struct TestRun {
 
 /// Runs a script on a stage, in an empty database. Files that it includes are looked for beside it and
 /// in `root`, the top of the test tree.
-pub fn run(stage: &mut dyn Stage, script: &Path, root: &Path) -> TestRun {
-    let mut tester = run::Tester::new(stage, root);
+pub fn run(harness: &mut dyn Harness, script: &Path, root: &Path) -> TestRun {
+    let mut tester = run::Tester::new(harness, root);
     let error = tester.run(script).err();
     TestRun {
         output: tester.into_output(),
@@ -68,7 +68,7 @@ pub fn run(stage: &mut dyn Stage, script: &Path, root: &Path) -> TestRun {
 }
 
 /// Files that belong to a script: `NAME.result` is beside it, or in `r` beside its folder `t`.
-pub fn result_of(script: &Path) -> Option<PathBuf> {
+pub fn result_file(script: &Path) -> Option<PathBuf> {
     let beside = script.with_extension("result");
     let name = beside.file_name()?;
     let other = script.parent()?.parent()?.join("r").join(name);
@@ -78,7 +78,7 @@ pub fn result_of(script: &Path) -> Option<PathBuf> {
 }
 
 /// The options of the server that a script needs (`NAME-master.opt`).
-pub fn options_of(script: &Path) -> Vec<String> {
+pub fn server_options(script: &Path) -> Vec<String> {
     let name = script.file_stem().unwrap_or_default().to_string_lossy();
     let file = script.with_file_name(format!("{name}-master.opt"));
     let text = std::fs::read_to_string(file).unwrap_or_default();
@@ -87,7 +87,7 @@ pub fn options_of(script: &Path) -> Vec<String> {
 
 /// The top of the test tree of a script: the nearest folder above it that has a folder `include`, not
 /// counting those of suites.
-pub fn root_of(script: &Path) -> Option<&Path> {
+pub fn test_root(script: &Path) -> Option<&Path> {
     let tops = script
         .ancestors()
         .filter(|top| top.join("include").is_dir());
@@ -95,11 +95,11 @@ pub fn root_of(script: &Path) -> Option<&Path> {
 }
 
 /// The first line in which an output differs from what is expected: its number from 1, and both.
-pub fn difference(expected: &str, got: &str) -> Option<(usize, String, String)> {
+pub fn first_difference(expected: &str, actual: &str) -> Option<(usize, String, String)> {
     let mut number = 1;
-    let (mut expected, mut got) = (expected.lines(), got.lines());
+    let (mut expected, mut actual) = (expected.lines(), actual.lines());
     loop {
-        let pair = (expected.next(), got.next());
+        let pair = (expected.next(), actual.next());
         if pair == (None, None) {
             return None;
         }

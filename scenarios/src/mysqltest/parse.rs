@@ -28,7 +28,7 @@ pub(super) struct Command {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Block {
     pub(super) line: usize,
-    pub(super) repeats: bool,
+    pub(super) is_loop: bool,
     pub(super) condition: String,
     pub(super) body: Vec<Node>,
 }
@@ -88,7 +88,7 @@ const COMMANDS: &[&str] = &[
 ];
 
 /// Commands of the tester that are not carried out: a script that uses one is refused.
-const REFUSED: &[&str] = &[
+const UNSUPPORTED_COMMANDS: &[&str] = &[
     "append_file",
     "assert",
     "cat_file",
@@ -164,15 +164,15 @@ impl Parser<'_> {
         self.at += self.rest().find('\n').map_or(self.rest().len(), |n| n + 1);
     }
 
-    fn skip_blanks(&mut self) {
-        let blanks = self.rest().len() - self.rest().trim_start().len();
-        self.at += blanks;
+    fn skip_whitespace(&mut self) {
+        let whitespace = self.rest().len() - self.rest().trim_start().len();
+        self.at += whitespace;
     }
 
     fn nodes(&mut self, in_block: bool) -> Result<Vec<Node>, TestError> {
         let mut nodes = Vec::new();
         loop {
-            self.skip_blanks();
+            self.skip_whitespace();
             if self.rest().is_empty() {
                 return match in_block {
                     true => Err(self.error("a block is not closed")),
@@ -187,8 +187,9 @@ impl Parser<'_> {
             let is_dashed = self.rest().starts_with("--");
             if is_dashed {
                 self.at += 2;
-                let blanks = self.rest().len() - self.rest().trim_start_matches([' ', '\t']).len();
-                self.at += blanks;
+                let whitespace =
+                    self.rest().len() - self.rest().trim_start_matches([' ', '\t']).len();
+                self.at += whitespace;
             }
             if self.rest().starts_with('}') && in_block {
                 self.at += 1;
@@ -231,7 +232,7 @@ impl Parser<'_> {
 
     fn block(&mut self, word: &str, line: usize) -> Result<Node, TestError> {
         self.at += word.len();
-        self.skip_blanks();
+        self.skip_whitespace();
         if !self.rest().starts_with('(') {
             return Err(self.error(format!("`{word}` has no condition")));
         }
@@ -256,7 +257,7 @@ impl Parser<'_> {
         let end = end.ok_or_else(|| self.error(format!("`{word}` has no end of its condition")))?;
         let condition = self.rest()[1..end].trim().to_owned();
         self.at += end + 1;
-        self.skip_blanks();
+        self.skip_whitespace();
         if !self.rest().starts_with('{') {
             return Err(self.error(format!("`{word}` has no block")));
         }
@@ -264,7 +265,7 @@ impl Parser<'_> {
         let body = self.nodes(true)?;
         Ok(Node::Block(Block {
             line,
-            repeats: word == "while",
+            is_loop: word == "while",
             condition,
             body,
         }))
@@ -314,7 +315,7 @@ impl Parser<'_> {
             .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
             .unwrap_or(text.len());
         let word = text[..length].to_lowercase();
-        if REFUSED.contains(&word.as_str()) {
+        if UNSUPPORTED_COMMANDS.contains(&word.as_str()) {
             return Err(TestError::Unsupported(format!("line {line}: `{word}`")));
         }
         if !COMMANDS.contains(&word.as_str()) {

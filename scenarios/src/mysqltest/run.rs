@@ -5,23 +5,23 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::{DbError, Dialect, ErrorClass, Reply};
+use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult};
 
 use super::TestError;
 use super::parse::{Block, Command, Node, parse};
-use super::print::{Manner, text};
-use crate::harness::{Answer, Stage};
+use super::print::{ResultFormat, text};
+use crate::harness::{Harness, StatementResult};
 
 /// How long a statement may take.
-const PATIENCE: Duration = Duration::from_secs(120);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How often it is looked for its answer.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The replies of a statement, and the error that ended it.
 #[derive(Clone, Debug, Default)]
 struct Results {
-    replies: Vec<Reply>,
+    replies: Vec<QueryResult>,
     error: Option<DbError>,
 }
 
@@ -42,13 +42,13 @@ enum Info {
 }
 
 pub(super) struct Tester<'a> {
-    stage: &'a mut dyn Stage,
+    harness: &'a mut dyn Harness,
     root: PathBuf,
     output: String,
     variables: BTreeMap<String, String>,
     connections: Vec<Connection>,
     current: Option<String>,
-    manner: Manner,
+    format: ResultFormat,
     logs_queries: bool,
     logs_results: bool,
     logs_connections: bool,
@@ -60,29 +60,29 @@ pub(super) struct Tester<'a> {
     users: Vec<String>,
     aborts_on_error: bool,
     /// The errors that the next statement may end with.
-    expected: Vec<String>,
+    expected_errors: Vec<String>,
     /// The next statement is only sent.
-    sends: bool,
+    send_only: bool,
     ended: bool,
 }
 
 impl<'a> Tester<'a> {
-    pub(super) fn new(stage: &'a mut dyn Stage, root: &Path) -> Tester<'a> {
+    pub(super) fn new(harness: &'a mut dyn Harness, root: &Path) -> Tester<'a> {
         // MariaDB's tester tells of connections unless it is told not to.
-        let logs_connections = stage.dialect() == Dialect::MariaDb;
+        let logs_connections = harness.dialect() == Dialect::MariaDb;
         let mut variables = BTreeMap::new();
         // What the runner of the suites sets where none of these modes is asked for.
         for mode in ["CURSOR", "PS", "SP", "VIEW", "OPT_TRACE", "JSON_EXPLAIN"] {
             variables.insert(format!("{mode}_PROTOCOL"), "0".to_owned());
         }
         Tester {
-            stage,
+            harness,
             root: root.to_owned(),
             output: String::new(),
             variables,
             connections: Vec::new(),
             current: None,
-            manner: Manner::default(),
+            format: ResultFormat::default(),
             logs_queries: true,
             logs_results: true,
             logs_connections,
@@ -90,8 +90,8 @@ impl<'a> Tester<'a> {
             shows_info: Info::Off,
             users: Vec::new(),
             aborts_on_error: true,
-            expected: Vec::new(),
-            sends: false,
+            expected_errors: Vec::new(),
+            send_only: false,
             ended: false,
         }
     }
@@ -101,36 +101,36 @@ impl<'a> Tester<'a> {
     }
 
     pub(super) fn run(&mut self, script: &Path) -> Result<(), TestError> {
-        self.stage.reset(&[])?;
+        self.harness.reset(&[])?;
         self.open("default")?;
-        self.file(script)
+        self.run_file(script)
     }
 
-    fn file(&mut self, path: &Path) -> Result<(), TestError> {
+    fn run_file(&mut self, path: &Path) -> Result<(), TestError> {
         let bytes = std::fs::read(path)
             .map_err(|error| TestError::File(format!("{}: {error}", path.display())))?;
         let nodes = parse(&String::from_utf8_lossy(&bytes))?;
         let directory = path.parent().unwrap_or(Path::new("")).to_owned();
-        self.nodes(&nodes, &directory)
+        self.run_nodes(&nodes, &directory)
     }
 
-    fn nodes(&mut self, nodes: &[Node], directory: &Path) -> Result<(), TestError> {
+    fn run_nodes(&mut self, nodes: &[Node], directory: &Path) -> Result<(), TestError> {
         for node in nodes {
             if self.ended {
                 break;
             }
             match node {
-                Node::Command(command) => self.command(command, directory)?,
-                Node::Block(block) => self.block(block, directory)?,
+                Node::Command(command) => self.run_command(command, directory)?,
+                Node::Block(block) => self.run_block(block, directory)?,
             }
         }
         Ok(())
     }
 
-    fn block(&mut self, block: &Block, directory: &Path) -> Result<(), TestError> {
-        while !self.ended && self.holds(&block.condition, block.line)? {
-            self.nodes(&block.body, directory)?;
-            if !block.repeats {
+    fn run_block(&mut self, block: &Block, directory: &Path) -> Result<(), TestError> {
+        while !self.ended && self.eval_condition(&block.condition, block.line)? {
+            self.run_nodes(&block.body, directory)?;
+            if !block.is_loop {
                 break;
             }
         }
@@ -138,7 +138,7 @@ impl<'a> Tester<'a> {
     }
 
     /// Whether a condition is true: `$x`, `!$x`, `` `query` ``, `$x == text`.
-    fn holds(&mut self, condition: &str, line: usize) -> Result<bool, TestError> {
+    fn eval_condition(&mut self, condition: &str, line: usize) -> Result<bool, TestError> {
         let (negated, condition) = match condition.strip_prefix('!') {
             Some(rest) => (true, rest.trim()),
             None => (false, condition),
@@ -148,8 +148,8 @@ impl<'a> Tester<'a> {
                 let Some((left, right)) = condition.split_once(operator) else {
                     continue;
                 };
-                let left = self.value(left.trim(), line)?;
-                let right = self.value(right.trim().trim_matches(['\'', '"']), line)?;
+                let left = self.eval(left.trim(), line)?;
+                let right = self.eval(right.trim().trim_matches(['\'', '"']), line)?;
                 let order = match (left.parse::<i64>(), right.parse::<i64>()) {
                     (Ok(left), Ok(right)) => left.cmp(&right),
                     _ => left.to_lowercase().cmp(&right.to_lowercase()),
@@ -165,19 +165,19 @@ impl<'a> Tester<'a> {
                 return Ok(holds != negated);
             }
         }
-        let value = self.value(condition, line)?;
+        let value = self.eval(condition, line)?;
         let value = value.trim();
         Ok((!value.is_empty() && value != "0") != negated)
     }
 
     /// The value of an expression of the tester.
-    fn value(&mut self, expression: &str, line: usize) -> Result<String, TestError> {
+    fn eval(&mut self, expression: &str, line: usize) -> Result<String, TestError> {
         if let Some(query) = expression
             .strip_prefix('`')
             .and_then(|e| e.strip_suffix('`'))
         {
-            let query = self.expanded(query);
-            let reply = self.ask(&query, line)?;
+            let query = self.expand_variables(query);
+            let reply = self.internal_query(&query, line)?;
             let row = reply.rows.first();
             return Ok(row.map_or_else(String::new, |row| {
                 let values: Vec<String> = row.iter().map(text).collect();
@@ -188,7 +188,7 @@ impl<'a> Tester<'a> {
             .strip_prefix("query_get_value(")
             .and_then(|e| e.strip_suffix(')'));
         if let Some(arguments) = of_query {
-            let arguments = self.expanded(arguments);
+            let arguments = self.expand_variables(arguments);
             let mut parts = arguments.rsplitn(3, ',');
             let (row, column, query) = (parts.next(), parts.next(), parts.next());
             let (Some(row), Some(column), Some(query)) = (row, column, query) else {
@@ -197,7 +197,7 @@ impl<'a> Tester<'a> {
                     "query_get_value needs three arguments",
                 ));
             };
-            let reply = self.ask(query.trim().trim_matches('"'), line)?;
+            let reply = self.internal_query(query.trim().trim_matches('"'), line)?;
             let wanted = |name: &str| name.eq_ignore_ascii_case(column.trim());
             let column = reply.columns.iter().position(|c| wanted(&c.name));
             let row = row
@@ -211,11 +211,11 @@ impl<'a> Tester<'a> {
                 .and_then(|(row, column)| row.get(column));
             return Ok(value.map_or_else(|| "No such row".to_owned(), text));
         }
-        Ok(self.expanded(expression))
+        Ok(self.expand_variables(expression))
     }
 
     /// The text with variables replaced. One that was never set is empty.
-    fn expanded(&self, source: &str) -> String {
+    fn expand_variables(&self, source: &str) -> String {
         let mut out = String::new();
         let mut rest = source;
         while let Some(at) = rest.find('$') {
@@ -244,72 +244,72 @@ impl<'a> Tester<'a> {
         self.output.push('\n');
     }
 
-    fn command(&mut self, command: &Command, directory: &Path) -> Result<(), TestError> {
+    fn run_command(&mut self, command: &Command, directory: &Path) -> Result<(), TestError> {
         let (line, rest) = (command.line, command.rest.as_str());
         match command.word.as_str() {
-            "" => return self.statement(rest, command),
-            "eval" | "evalp" => return self.statement(&self.expanded(rest), command),
+            "" => return self.run_statement(rest, command),
+            "eval" | "evalp" => return self.run_statement(&self.expand_variables(rest), command),
             "send" | "send_eval" => {
-                self.sends = true;
+                self.send_only = true;
                 if !rest.is_empty() {
                     let sql = match command.word.as_str() {
                         "send" => rest.to_owned(),
-                        _ => self.expanded(rest),
+                        _ => self.expand_variables(rest),
                     };
-                    return self.statement(&sql, command);
+                    return self.run_statement(&sql, command);
                 }
             }
             "reap" => return self.reap(line, ""),
             "echo" => {
-                let text = self.expanded(rest);
+                let text = self.expand_variables(rest);
                 self.print(&text);
             }
             "let" => self.assign(rest, line)?,
-            "inc" => self.count(rest, 1),
-            "dec" => self.count(rest, -1),
+            "inc" => self.increment(rest, 1),
+            "dec" => self.increment(rest, -1),
             "source" => {
-                let name = first_word(&self.expanded(rest));
-                if self.housekeeping(&name, line)? {
+                let name = first_word(&self.expand_variables(rest));
+                if self.handle_builtin_include(&name, line)? {
                     return Ok(());
                 }
-                let places = [directory.join(&name), self.root.join(&name)];
-                let found = places.into_iter().find(|place| place.is_file());
+                let candidates = [directory.join(&name), self.root.join(&name)];
+                let found = candidates.into_iter().find(|candidate| candidate.is_file());
                 let path = found
                     .ok_or_else(|| TestError::script(line, format!("there is no file `{name}`")))?;
-                self.file(&path)?;
+                self.run_file(&path)?;
             }
             "error" => {
                 let names = rest.split(',').map(|name| name.trim().to_owned());
-                self.expected = names.collect();
+                self.expected_errors = names.collect();
             }
             "connect" => self.connect(command)?,
             "connection" => {
-                let name = first_word(&self.expanded(rest));
+                let name = first_word(&self.expand_variables(rest));
                 self.switch(&name, line)?;
             }
             "disconnect" | "dirty_close" => self.disconnect(&command.word, rest, line)?,
             "sleep" | "real_sleep" => {
-                let seconds: f64 = self.expanded(rest).trim().parse().unwrap_or(0.0);
-                self.pass(Duration::from_secs_f64(seconds))?;
+                let seconds: f64 = self.expand_variables(rest).trim().parse().unwrap_or(0.0);
+                self.sleep(Duration::from_secs_f64(seconds))?;
             }
             "replace_result" => {
-                let words = words(&self.expanded(rest));
-                self.manner.texts = pairs(words);
+                let words = words(&self.expand_variables(rest));
+                self.format.text_replacements = pairs(words);
             }
             "replace_column" => {
-                let pairs = pairs(words(&self.expanded(rest))).into_iter();
+                let pairs = pairs(words(&self.expand_variables(rest))).into_iter();
                 let numbered = |(n, text): (String, String)| Some((n.parse().ok()?, text));
-                self.manner.columns = pairs.filter_map(numbered).collect();
+                self.format.column_replacements = pairs.filter_map(numbered).collect();
             }
             "enable_info" if rest.eq_ignore_ascii_case("once") => self.shows_info = Info::Once,
             "enable_info" => self.shows_info = Info::On,
             "disable_info" => self.shows_info = Info::Off,
-            "sorted_result" => self.manner.is_sorted = true,
-            "vertical_results" => self.manner.is_vertical = true,
-            "horizontal_results" => self.manner.is_vertical = false,
+            "sorted_result" => self.format.is_sorted = true,
+            "vertical_results" => self.format.is_vertical = true,
+            "horizontal_results" => self.format.is_vertical = false,
             "exit" => self.ended = true,
-            "die" => return Err(TestError::script(line, self.expanded(rest))),
-            "skip" => return Err(TestError::Skipped(self.expanded(rest))),
+            "die" => return Err(TestError::script(line, self.expand_variables(rest))),
+            "skip" => return Err(TestError::Skipped(self.expand_variables(rest))),
             other => self.switch_option(other),
         }
         Ok(())
@@ -318,7 +318,7 @@ impl<'a> Tester<'a> {
     /// Files that ask how the server was built (it has InnoDB, always), or wait for it to be done with
     /// something. The stage waits by itself: for the end of sessions, and until whoever is busy has
     /// an answer or is blocked.
-    fn housekeeping(&mut self, file: &str, line: usize) -> Result<bool, TestError> {
+    fn handle_builtin_include(&mut self, file: &str, line: usize) -> Result<bool, TestError> {
         match file.strip_prefix("include/") {
             Some(
                 "count_sessions.inc"
@@ -335,13 +335,13 @@ impl<'a> Tester<'a> {
     /// Waits until the query in `$wait_condition` gives something true. Where it reads what the
     /// simulator does not model, everybody is at rest, which is what it waits for.
     fn wait_for_condition(&mut self, line: usize) -> Result<(), TestError> {
-        const LOOK: Duration = Duration::from_millis(120);
-        const LOOKS: usize = 250;
+        const POLL_INTERVAL: Duration = Duration::from_millis(120);
+        const MAX_POLLS: usize = 250;
         let condition = self.variables.get("wait_condition").cloned();
-        let condition = self.expanded(&condition.unwrap_or_default());
-        for _ in 0..LOOKS {
+        let condition = self.expand_variables(&condition.unwrap_or_default());
+        for _ in 0..MAX_POLLS {
             self.collect()?;
-            let reply = match self.ask(&condition, line) {
+            let reply = match self.internal_query(&condition, line) {
                 Err(TestError::Unsupported(_)) => return Ok(()),
                 reply => reply?,
             };
@@ -352,7 +352,7 @@ impl<'a> Tester<'a> {
             if !matches!(value.as_str(), "" | "0" | "NULL") {
                 return Ok(());
             }
-            self.pass(LOOK)?;
+            self.sleep(POLL_INTERVAL)?;
         }
         let message = format!("what was waited for did not come: {condition}");
         Err(TestError::script(line, message))
@@ -380,15 +380,15 @@ impl<'a> Tester<'a> {
         let (name, value) = text
             .split_once('=')
             .ok_or_else(|| TestError::script(line, "`let` without `=`"))?;
-        let value = self.value(value.trim(), line)?;
+        let value = self.eval(value.trim(), line)?;
         let name = name.trim().trim_start_matches('$').to_owned();
         self.variables.insert(name, value);
         // A query inside of `let` used up what was said for the next statement.
-        self.expected.clear();
+        self.expected_errors.clear();
         Ok(())
     }
 
-    fn count(&mut self, variable: &str, by: i64) {
+    fn increment(&mut self, variable: &str, by: i64) {
         let name = variable.trim().trim_start_matches('$').to_owned();
         let value: i64 = self
             .variables
@@ -399,7 +399,7 @@ impl<'a> Tester<'a> {
     }
 
     fn open(&mut self, name: &str) -> Result<(), TestError> {
-        let id = self.stage.connect(name, None)?;
+        let id = self.harness.connect(name, None)?;
         self.connections.push(Connection {
             name: name.to_owned(),
             id,
@@ -412,7 +412,7 @@ impl<'a> Tester<'a> {
 
     fn connect(&mut self, command: &Command) -> Result<(), TestError> {
         let line = command.line;
-        let arguments = self.expanded(&command.rest);
+        let arguments = self.expand_variables(&command.rest);
         let inner = arguments
             .trim()
             .trim_start_matches('(')
@@ -420,8 +420,8 @@ impl<'a> Tester<'a> {
         let mut parts = inner.split(',').map(str::trim);
         let name = parts.next().unwrap_or_default().to_owned();
         let user = parts.nth(1).unwrap_or_default();
-        let is_made = self.users.iter().any(|made| made == user);
-        if !matches!(user, "" | "root") && !is_made {
+        let is_created = self.users.iter().any(|created| created == user);
+        if !matches!(user, "" | "root") && !is_created {
             let what = format!("line {line}: a connection as another user than root");
             return Err(TestError::Unsupported(what));
         }
@@ -432,7 +432,7 @@ impl<'a> Tester<'a> {
             ));
         }
         if self.logs_connections && self.logs_queries {
-            let text = self.expanded(&command.text);
+            let text = self.expand_variables(&command.text);
             let text = text.replacen('(', " ", 1).replace(')', "");
             self.print(&format!("{};", text.trim_end()));
         }
@@ -451,11 +451,11 @@ impl<'a> Tester<'a> {
     }
 
     fn disconnect(&mut self, word: &str, name: &str, line: usize) -> Result<(), TestError> {
-        let name = first_word(&self.expanded(name));
+        let name = first_word(&self.expand_variables(name));
         let at = self.connections.iter().position(|c| c.name == name);
         let at = at.ok_or_else(|| TestError::script(line, format!("no connection `{name}`")))?;
-        let gone = self.connections.remove(at);
-        self.stage.terminate(gone.id)?;
+        let closed = self.connections.remove(at);
+        self.harness.terminate(closed.id)?;
         self.collect()?;
         if self.logs_connections && self.logs_queries {
             self.print(&format!("{word} {name};"));
@@ -492,27 +492,27 @@ impl<'a> Tester<'a> {
             batch: sql.contains(';') || begins_with(sql, "call"),
         };
         let id = connection.id;
-        self.stage.send(id, &statement)?;
+        self.harness.send(id, &statement)?;
         Ok(())
     }
 
     /// Takes the answers that are there.
     fn collect(&mut self) -> Result<(), TestError> {
-        for completion in self.stage.settle(None)? {
+        for completion in self.harness.settle(None)? {
             let session = completion.session;
             let Some(connection) = self.connections.iter_mut().find(|c| c.id == session) else {
                 continue;
             };
-            connection.results = Some(match completion.answer {
-                Answer::Exec(Ok(reply)) => Results {
+            connection.results = Some(match completion.result {
+                StatementResult::Exec(Ok(reply)) => Results {
                     replies: vec![reply],
                     error: None,
                 },
-                Answer::Exec(Err(error)) | Answer::Batch(Err(error)) => Results {
+                StatementResult::Exec(Err(error)) | StatementResult::Batch(Err(error)) => Results {
                     replies: Vec::new(),
                     error: Some(error),
                 },
-                Answer::Batch(Ok(batch)) => Results {
+                StatementResult::Batch(Ok(batch)) => Results {
                     replies: batch.replies,
                     error: batch.error,
                 },
@@ -521,13 +521,13 @@ impl<'a> Tester<'a> {
         Ok(())
     }
 
-    fn pass(&mut self, time: Duration) -> Result<(), TestError> {
-        self.stage.advance(time)?;
+    fn sleep(&mut self, time: Duration) -> Result<(), TestError> {
+        self.harness.advance(time)?;
         self.collect()
     }
 
     /// Waits for the results of the current connection.
-    fn results(&mut self, line: usize) -> Result<Results, TestError> {
+    fn wait_for_results(&mut self, line: usize) -> Result<Results, TestError> {
         let mut waited = Duration::ZERO;
         loop {
             self.collect()?;
@@ -536,33 +536,33 @@ impl<'a> Tester<'a> {
                 connection.sent = false;
                 return Ok(results);
             }
-            if waited > PATIENCE {
+            if waited > STATEMENT_TIMEOUT {
                 return Err(TestError::script(line, "a statement has no answer"));
             }
-            self.stage.advance(LOOK)?;
-            waited += LOOK;
+            self.harness.advance(POLL_INTERVAL)?;
+            waited += POLL_INTERVAL;
         }
     }
 
     /// Runs a query of the tester itself.
-    fn ask(&mut self, sql: &str, line: usize) -> Result<Reply, TestError> {
+    fn internal_query(&mut self, sql: &str, line: usize) -> Result<QueryResult, TestError> {
         self.send(sql, line)?;
-        let mut results = self.results(line)?;
+        let mut results = self.wait_for_results(line)?;
         match results.error {
             Some(error) if error.class == ErrorClass::Unsupported => {
                 Err(TestError::Unsupported(error.message.to_string()))
             }
-            Some(error) if self.expected.is_empty() => {
+            Some(error) if self.expected_errors.is_empty() => {
                 Err(TestError::script(line, format!("`{sql}` failed: {error}")))
             }
-            Some(_) => Ok(Reply::default()),
+            Some(_) => Ok(QueryResult::default()),
             None => Ok(results.replies.pop().unwrap_or_default()),
         }
     }
 
-    fn statement(&mut self, sql: &str, command: &Command) -> Result<(), TestError> {
+    fn run_statement(&mut self, sql: &str, command: &Command) -> Result<(), TestError> {
         if self.logs_queries {
-            let text = self.manner.text(&format!("{sql}{}", command.delimiter));
+            let text = self.format.text(&format!("{sql}{}", command.delimiter));
             self.print(&text);
         }
         if sql
@@ -571,24 +571,24 @@ impl<'a> Tester<'a> {
             .contains("call mtr.add_suppression")
         {
             // About the log of the server, which nobody reads here.
-            self.expected.clear();
+            self.expected_errors.clear();
             return Ok(());
         }
-        if let Some(users) = users_of(sql) {
+        if let Some(users) = account_statement_users(sql) {
             self.users.extend(users);
-            self.expected.clear();
+            self.expected_errors.clear();
             return Ok(());
         }
         if self.current.is_none() {
-            return self.gone(command.line);
+            return self.report_closed_connection(command.line);
         }
-        let before = match self.shows_warnings && leaves_warnings(sql) {
+        let before = match self.shows_warnings && preserves_warnings(sql) {
             true => self.warnings(command.line)?,
             false => String::new(),
         };
         self.send(sql, command.line)?;
-        if std::mem::take(&mut self.sends) {
-            self.manner.forget();
+        if std::mem::take(&mut self.send_only) {
+            self.format.reset_statement_options();
             // It is on its way before anything else happens.
             return self.collect();
         }
@@ -596,13 +596,13 @@ impl<'a> Tester<'a> {
     }
 
     /// A statement over a connection that was closed.
-    fn gone(&mut self, line: usize) -> Result<(), TestError> {
+    fn report_closed_connection(&mut self, line: usize) -> Result<(), TestError> {
         let error = DbError::new(ErrorClass::Other, "2006", "MySQL server has gone away");
         let results = Results {
             replies: Vec::new(),
             error: Some(error),
         };
-        self.tell(results, line, "")
+        self.print_results(results, line, "")
     }
 
     /// Waits for results and tells them. Warnings that were there before are not new ones.
@@ -613,21 +613,26 @@ impl<'a> Tester<'a> {
                 "nothing was sent that could be reaped",
             ));
         }
-        let results = self.results(line)?;
-        self.tell(results, line, before)
+        let results = self.wait_for_results(line)?;
+        self.print_results(results, line, before)
     }
 
-    fn tell(&mut self, results: Results, line: usize, before: &str) -> Result<(), TestError> {
+    fn print_results(
+        &mut self,
+        results: Results,
+        line: usize,
+        before: &str,
+    ) -> Result<(), TestError> {
         let number = results.error.as_ref().map_or("0", |error| &error.code);
         self.variables
             .insert("mysql_errno".to_owned(), number.to_owned());
         let mut text = String::new();
         for reply in &results.replies {
             if !reply.columns.is_empty() {
-                text += &self.manner.rows(reply);
+                text += &self.format.rows(reply);
             }
         }
-        let expected = std::mem::take(&mut self.expected);
+        let expected = std::mem::take(&mut self.expected_errors);
         match &results.error {
             Some(error) if error.class == ErrorClass::Unsupported => {
                 let what = format!("line {line}: {}", error.message);
@@ -638,7 +643,7 @@ impl<'a> Tester<'a> {
             }
             Some(error) => {
                 text += &match &*expected {
-                    [] | [_] => self.manner.error(error),
+                    [] | [_] => self.format.error(error),
                     // With 0 in the first place either is fine, and neither is told.
                     [first, ..] if first == "0" => String::new(),
                     _ => "Got one of the listed errors\n".to_owned(),
@@ -661,7 +666,7 @@ impl<'a> Tester<'a> {
         if self.logs_results {
             self.output += &text;
         }
-        self.manner.forget();
+        self.format.reset_statement_options();
         Ok(())
     }
 
@@ -671,7 +676,7 @@ impl<'a> Tester<'a> {
             return Ok(String::new());
         }
         let id = self.connection(line)?.id;
-        let Some(told) = self.stage.info(id) else {
+        let Some(info_string) = self.harness.info(id) else {
             let what = format!("line {line}: what the server told besides the answer");
             return Err(TestError::Unsupported(what));
         };
@@ -683,8 +688,8 @@ impl<'a> Tester<'a> {
                 false => reply.rows.len() as u64,
             });
         let mut text = format!("affected rows: {rows}\n");
-        if !told.is_empty() {
-            text += &format!("info: {told}\n");
+        if !info_string.is_empty() {
+            text += &format!("info: {info_string}\n");
         }
         Ok(text)
     }
@@ -692,7 +697,7 @@ impl<'a> Tester<'a> {
     /// The warnings of the last statement, as they are printed after it.
     fn warnings(&mut self, line: usize) -> Result<String, TestError> {
         self.send("SHOW WARNINGS", line)?;
-        let results = self.results(line)?;
+        let results = self.wait_for_results(line)?;
         let rows = results.replies.first().map_or(&[][..], |reply| &reply.rows);
         if rows.is_empty() {
             return Ok(String::new());
@@ -703,13 +708,13 @@ impl<'a> Tester<'a> {
             out += &values.join("\t");
             out.push('\n');
         }
-        Ok(self.manner.text(&out))
+        Ok(self.format.text(&out))
     }
 }
 
 /// Whether a statement that has no warnings of its own leaves those of the one before in place (MySQL
 /// manual, `SHOW WARNINGS`: statements that use no tables do).
-fn leaves_warnings(sql: &str) -> bool {
+fn preserves_warnings(sql: &str) -> bool {
     let lower = sql.trim_start().to_lowercase();
     let word: String = lower
         .chars()
@@ -725,7 +730,7 @@ fn leaves_warnings(sql: &str) -> bool {
 
 /// The users that a statement is about, if it is one about users and privileges. Such a statement is not
 /// sent: everything is done as root.
-fn users_of(sql: &str) -> Option<Vec<String>> {
+fn account_statement_users(sql: &str) -> Option<Vec<String>> {
     let lower = sql.trim().to_lowercase();
     let words: Vec<&str> = lower.split_whitespace().collect();
     let list = match words[..] {

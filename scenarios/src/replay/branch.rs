@@ -4,16 +4,16 @@
 //! fires first), a schedule has several outcomes. A run on a simulated stage follows a list of
 //! decisions; all lists are tried, until one run shows what the server showed.
 
-use super::mirror::{Difference, difference};
-use super::{Replay, ReplayError, Script, run};
-use crate::harness::{Decision, Stage};
+use super::mirror::{Difference, first_difference};
+use super::{Replay, ReplayError, ReplaySource, run};
+use crate::harness::{Decision, Harness};
 
 /// How many runs of the simulator one run of a server is compared with at most.
-const MOST_BRANCHES: u32 = 2_000;
+const MAX_BRANCHES: u32 = 2_000;
 
 /// What the simulator says to a run of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Allowed {
+pub struct BranchMatch {
     /// The simulated run that is the same; if there is none, the one that is the same for longest.
     pub simulated: Replay,
     /// Where it differs.
@@ -23,7 +23,7 @@ pub struct Allowed {
     /// How many branches were tried.
     pub branches: u32,
     /// Not all were tried, because there are too many.
-    pub cut_off: bool,
+    pub truncated: bool,
 }
 
 /// Looks for a branch of the simulator that shows what a run of a server shows. A run that was ended
@@ -31,25 +31,25 @@ pub struct Allowed {
 ///
 /// # Errors
 /// The simulated stage failed, or the schedule cannot be run there.
-pub fn allowed(
-    simulated: &mut dyn Stage,
-    script: Script<'_>,
+pub fn find_matching_branch(
+    simulated: &mut dyn Harness,
+    script: ReplaySource<'_>,
     live: &Replay,
     whole: bool,
-) -> Result<Allowed, ReplayError> {
-    let mut ways: Vec<u16> = Vec::new();
-    let mut best: Option<Allowed> = None;
+) -> Result<BranchMatch, ReplayError> {
+    let mut choices: Vec<u16> = Vec::new();
+    let mut best: Option<BranchMatch> = None;
     for branches in 1.. {
-        simulated.decide(&ways);
+        simulated.set_decisions(&choices);
         let found = run(simulated, script, false);
         let decisions = simulated.decisions();
-        simulated.decide(&[]);
-        let next = next_ways(&decisions);
+        simulated.set_decisions(&[]);
+        let next = next_choices(&decisions);
         let mut found = match (found, &next) {
             (Ok(found), _) => found,
             // The schedule cannot be run to its end in this branch; another may do.
             (Err(_), Some(next)) => {
-                ways.clone_from(next);
+                choices.clone_from(next);
                 continue;
             }
             (Err(error), None) if best.is_none() => return Err(error),
@@ -58,32 +58,32 @@ pub fn allowed(
         if !whole && found.steps.len() > live.steps.len() {
             found.steps.truncate(live.steps.len());
             found.finals.clear();
-            found.ended = None;
+            found.ended_early = None;
         }
-        let difference = difference(&found, live);
+        let difference = first_difference(&found, live);
         let is_same = difference.is_none();
-        let reaches = |difference: &Option<Difference>| match difference {
+        let matched_steps = |difference: &Option<Difference>| match difference {
             None => usize::MAX,
             Some(difference) => difference.step.unwrap_or(usize::MAX - 1),
         };
         if best
             .as_ref()
-            .is_none_or(|b| reaches(&difference) > reaches(&b.difference))
+            .is_none_or(|b| matched_steps(&difference) > matched_steps(&b.difference))
         {
-            best = Some(Allowed {
+            best = Some(BranchMatch {
                 simulated: found,
                 difference,
                 other_branch: branches > 1,
                 branches,
-                cut_off: false,
+                truncated: false,
             });
         }
         if let Some(best) = &mut best {
             best.branches = branches;
-            best.cut_off = branches >= MOST_BRANCHES && next.is_some();
+            best.truncated = branches >= MAX_BRANCHES && next.is_some();
         }
-        match next.filter(|_| !is_same && branches < MOST_BRANCHES) {
-            Some(next) => ways = next,
+        match next.filter(|_| !is_same && branches < MAX_BRANCHES) {
+            Some(next) => choices = next,
             None => break,
         }
     }
@@ -92,9 +92,11 @@ pub fn allowed(
 }
 
 /// The decisions of the next run: the last one that has a way left takes it.
-fn next_ways(decisions: &[Decision]) -> Option<Vec<u16>> {
-    let at = decisions.iter().rposition(|d| d.taken + 1 < d.of)?;
-    let mut ways: Vec<u16> = decisions[..=at].iter().map(|d| d.taken).collect();
-    ways[at] += 1;
-    Some(ways)
+fn next_choices(decisions: &[Decision]) -> Option<Vec<u16>> {
+    let at = decisions
+        .iter()
+        .rposition(|d| d.taken + 1 < d.alternatives)?;
+    let mut choices: Vec<u16> = decisions[..=at].iter().map(|d| d.taken).collect();
+    choices[at] += 1;
+    Some(choices)
 }

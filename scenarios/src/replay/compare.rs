@@ -1,8 +1,8 @@
 //! Whether two outcomes are the same.
 
-use rowlock_model::{DbError, ErrorClass, Outcome, Reply, Value};
+use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, Value};
 
-use super::server_ids::Numbers;
+use super::server_ids::IdMap;
 
 /// Whether `got` is the outcome `expected`.
 ///
@@ -11,69 +11,69 @@ use super::server_ids::Numbers;
 /// by whom it waits for, if that is known. Values of the server's clock differ from run to run: two
 /// of the same type count as the same. So do the numbers of sessions and transactions: they are
 /// compared by what they stand for.
-pub(super) fn same(expected: &Outcome, got: &Outcome, numbers: &mut Numbers) -> bool {
-    match (expected, got) {
-        (Outcome::Done(expected), Outcome::Done(got)) => {
-            let mut tried = numbers.clone();
-            let same = same_reply(expected, got, &mut tried);
+pub(super) fn outcomes_match(expected: &Outcome, actual: &Outcome, ids: &mut IdMap) -> bool {
+    match (expected, actual) {
+        (Outcome::Done(expected), Outcome::Done(actual)) => {
+            let mut tentative = ids.clone();
+            let same = results_match(expected, actual, &mut tentative);
             if same {
-                *numbers = tried;
+                *ids = tentative;
             }
             same
         }
-        (Outcome::Failed(expected), Outcome::Failed(got)) => same_error(expected, got),
-        (Outcome::Waits(expected), Outcome::Waits(got)) => {
-            expected.is_empty() || got.is_empty() || expected == got
+        (Outcome::Failed(expected), Outcome::Failed(actual)) => errors_match(expected, actual),
+        (Outcome::Waits(expected), Outcome::Waits(actual)) => {
+            expected.is_empty() || actual.is_empty() || expected == actual
         }
-        (Outcome::Pauses(expected), Outcome::Pauses(got)) => {
-            expected.is_empty() || got.is_empty() || expected == got
+        (Outcome::Pauses(expected), Outcome::Pauses(actual)) => {
+            expected.is_empty() || actual.is_empty() || expected == actual
         }
         _ => false,
     }
 }
 
-fn same_error(expected: &DbError, got: &DbError) -> bool {
+fn errors_match(expected: &DbError, actual: &DbError) -> bool {
     let lost = |error: &DbError| error.class == ErrorClass::ConnectionLost;
-    expected.code == got.code || (lost(expected) && lost(got))
+    expected.code == actual.code || (lost(expected) && lost(actual))
 }
 
-fn same_reply(expected: &Reply, got: &Reply, numbers: &mut Numbers) -> bool {
-    expected.columns == got.columns
-        && expected.affected == got.affected
-        && expected.tag == got.tag
-        && expected.rows.len() == got.rows.len()
+fn results_match(expected: &QueryResult, actual: &QueryResult, ids: &mut IdMap) -> bool {
+    expected.columns == actual.columns
+        && expected.affected == actual.affected
+        && expected.tag == actual.tag
+        && expected.rows.len() == actual.rows.len()
         && expected
             .rows
             .iter()
-            .zip(got.rows.iter())
-            .all(|(e, g)| same_row(e, g, numbers))
+            .zip(actual.rows.iter())
+            .all(|(e, g)| rows_match(e, g, ids))
 }
 
-fn same_row(expected: &[Value], got: &[Value], numbers: &mut Numbers) -> bool {
-    expected.len() == got.len()
+fn rows_match(expected: &[Value], actual: &[Value], ids: &mut IdMap) -> bool {
+    expected.len() == actual.len()
         && expected
             .iter()
-            .zip(got.iter())
-            .all(|(e, g)| same_value(e, g, numbers))
+            .zip(actual.iter())
+            .all(|(e, g)| values_match(e, g, ids))
 }
 
-fn same_value(expected: &Value, got: &Value, numbers: &mut Numbers) -> bool {
+fn values_match(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
     matches!(
-        (expected, got),
+        (expected, actual),
         (Value::Timestamp(_), Value::Timestamp(_)) | (Value::TimestampTz(_), Value::TimestampTz(_))
-    ) || numbers.agree(expected, got)
+    ) || ids.unify(expected, actual)
 }
 
 /// Of replies with more rows than this, only what differs is told.
-const ROWS_IN_FULL: usize = 4;
+const MAX_ROWS_SHOWN: usize = 4;
 
 /// The rows that only one of two replies has; `None` if both have the same, in whatever order.
-fn rows_apart(reply: &Reply, other: &Reply) -> Option<String> {
+fn describe_row_difference(reply: &QueryResult, other: &QueryResult) -> Option<String> {
     let mut others: Vec<_> = other.rows.iter().collect();
-    let mut numbers = Numbers::default();
+    let mut ids = IdMap::default();
     let mut own = Vec::new();
     for row in reply.rows.iter() {
-        match others.iter().position(|o| same_row(row, o, &mut numbers)) {
+        match others.iter().position(|o| rows_match(row, o, &mut ids)) {
             Some(at) => {
                 others.remove(at);
             }
@@ -101,8 +101,8 @@ pub(super) fn describe(outcome: &Outcome, other: &Outcome) -> String {
         _ => outcome.to_string(),
     };
     if let (Outcome::Done(reply), Outcome::Done(against)) = (outcome, other)
-        && reply.rows.len().max(against.rows.len()) > ROWS_IN_FULL
-        && let Some(text) = rows_apart(reply, against)
+        && reply.rows.len().max(against.rows.len()) > MAX_ROWS_SHOWN
+        && let Some(text) = describe_row_difference(reply, against)
     {
         return text;
     }

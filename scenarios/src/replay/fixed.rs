@@ -9,22 +9,22 @@ use rowlock_model::schedule::{
 };
 use rowlock_model::{DbError, Outcome};
 
-use super::compare::{describe, same};
-use super::server_ids::Numbers;
-use super::session_table::{Arrival, Came, Cast, Part, Sent};
+use super::compare::{describe, outcomes_match};
+use super::server_ids::IdMap;
+use super::session_table::{InFlight, Response, ResponseKind, SessionConfig, SessionTable};
 use super::{FinalQuery, Replay, ReplayError, Step, StepVerdict};
-use crate::harness::{self, PausePlan, PausingStatement, Stage};
+use crate::harness::{self, Harness, PausePlan, PausingStatement};
 use crate::pinned::{Expected, Pinned, PinnedAction, SessionRef, session_label, sessions};
 use crate::scenario::{Case, default_isolation};
 use crate::schedule::ScheduleFile;
-use crate::script::{Act, Answer, Script, ScriptState};
+use crate::script::{Action, ActionResult, Script, ScriptState};
 
 /// What an event does to the cast.
-enum Move {
+enum Operation {
     /// A statement is sent.
-    Send(usize, Sent),
+    Send(usize, InFlight),
     /// A connection is lost over a statement; without one, over something else on its way.
-    Lose(usize, Option<Sent>, Loss),
+    Lose(usize, Option<InFlight>, Loss),
     /// Nothing that a server would see.
     Nothing,
     /// A query outside the sessions.
@@ -32,13 +32,13 @@ enum Move {
     Close(usize),
     Advance(Duration),
     /// The clients of these members go away.
-    Drop(Vec<usize>),
+    Disconnect(Vec<usize>),
     /// The server notices the ghosts of a process, or one of them.
     Notice(usize, Option<SessionId>),
     Kill(usize),
     /// The answer of a waiting member is due: it was granted its lock, is the victim of a deadlock,
     /// or a timer fires.
-    Due(usize, Due),
+    Await(usize, WakeReason),
     /// A member that pauses before a row lock goes on.
     Continue(usize),
     /// A pooler gives a member a server connection.
@@ -47,112 +47,118 @@ enum Move {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Due {
+enum WakeReason {
     Resume,
     Deadlock,
     Expire,
 }
 
 /// What an event did: its own outcome, if it has one, and the answers of others.
-struct Done {
+struct Effects {
     own: Option<Outcome>,
-    own_arrival: Option<Arrival>,
-    others: Vec<Arrival>,
+    own_response: Option<Response>,
+    others: Vec<Response>,
 }
 
 fn perform(
-    cast: &mut Cast<'_>,
-    what: Move,
+    session_table: &mut SessionTable<'_>,
+    operation: Operation,
     first: Option<usize>,
-    come: &mut VecDeque<Arrival>,
-) -> Result<Done, ReplayError> {
-    if let Move::Observe(sql) = &what {
-        return Ok(Done {
-            own: Some(Outcome::of(&cast.query(sql)?)),
-            own_arrival: None,
+    early_responses: &mut VecDeque<Response>,
+) -> Result<Effects, ReplayError> {
+    if let Operation::Observe(sql) = &operation {
+        return Ok(Effects {
+            own: Some(Outcome::from_result(&session_table.query(sql)?)),
+            own_response: None,
             others: Vec::new(),
         });
     }
     // An answer that is due comes by itself, or from a timer of the one that waits.
-    if let Some(first) = first.filter(|_| !matches!(what, Move::Due(..))) {
-        cast.go_first(first)?;
+    if let Some(first) = first.filter(|_| !matches!(operation, Operation::Await(..))) {
+        session_table.prioritize(first)?;
     }
     let mut waits_for = None;
-    let mut own_member = None;
+    let mut own_slot = None;
     let mut lost = false;
-    let mut arrivals = match what {
-        Move::Nothing | Move::Observe(_) => Vec::new(),
-        Move::Continue(member) => {
-            own_member = Some(member);
-            waits_for = Some(member);
-            cast.proceed(member, first)?
+    let mut responses = match operation {
+        Operation::Nothing | Operation::Observe(_) => Vec::new(),
+        Operation::Continue(slot) => {
+            own_slot = Some(slot);
+            waits_for = Some(slot);
+            session_table.proceed(slot, first)?
         }
-        Move::Route(member, backend) => {
-            own_member = Some(member);
-            waits_for = Some(member);
-            cast.route(member, backend, first)?
+        Operation::Route(slot, backend) => {
+            own_slot = Some(slot);
+            waits_for = Some(slot);
+            session_table.route(slot, backend, first)?
         }
-        Move::Send(member, sent) => {
-            own_member = Some(member);
-            waits_for = Some(member);
-            cast.send(member, sent, first)?
+        Operation::Send(slot, sent) => {
+            own_slot = Some(slot);
+            waits_for = Some(slot);
+            session_table.send(slot, sent, first)?
         }
-        Move::Lose(member, sent, loss) => {
+        Operation::Lose(slot, sent, loss) => {
             lost = true;
             match sent {
-                Some(sent) => cast.lose(member, sent, loss, first)?,
+                Some(sent) => session_table.lose_connection(slot, sent, loss, first)?,
                 None => {
-                    cast.drop_clients(&[member])?;
-                    cast.settle(first)?
+                    session_table.drop_clients(&[slot])?;
+                    session_table.settle(first)?
                 }
             }
         }
-        Move::Close(member) => cast.close(member, first)?,
-        Move::Advance(by) => cast.advance(by)?,
-        Move::Drop(members) => {
-            cast.drop_clients(&members)?;
-            cast.settle(first)?
+        Operation::Close(slot) => session_table.close(slot, first)?,
+        Operation::Advance(by) => session_table.advance(by)?,
+        Operation::Disconnect(members) => {
+            session_table.drop_clients(&members)?;
+            session_table.settle(first)?
         }
-        Move::Notice(process, only) => cast.notice(process, only, first)?,
-        Move::Kill(member) => cast.kill(member, first)?,
-        Move::Late(member) => {
-            own_member = Some(member);
-            waits_for = Some(member);
-            let mut arrivals = cast.late(member, first)?;
-            if !cast.is_busy(member) {
-                cast.drop_clients(&[member])?;
+        Operation::Notice(process, only) => {
+            session_table.detect_disconnect(process, only, first)?
+        }
+        Operation::Kill(slot) => session_table.kill(slot, first)?,
+        Operation::Late(slot) => {
+            own_slot = Some(slot);
+            waits_for = Some(slot);
+            let mut responses = session_table.run_delayed(slot, first)?;
+            if !session_table.is_busy(slot) {
+                session_table.drop_clients(&[slot])?;
             }
-            arrivals.sort_by_key(|arrival| arrival.member != member);
-            arrivals
+            responses.sort_by_key(|response| response.slot != slot);
+            responses
         }
-        Move::Due(member, due) => {
-            own_member = Some(member);
-            waits_for = Some(member);
-            match come.iter().position(|arrival| arrival.member == member) {
-                Some(at) => come.remove(at).into_iter().collect(),
-                None if due == Due::Deadlock => cast.deadlock(member)?,
-                None if due == Due::Expire => cast.expire(member)?,
-                None => cast.settle(Some(member))?,
+        Operation::Await(slot, due) => {
+            own_slot = Some(slot);
+            waits_for = Some(slot);
+            match early_responses
+                .iter()
+                .position(|response| response.slot == slot)
+            {
+                Some(at) => early_responses.remove(at).into_iter().collect(),
+                None if due == WakeReason::Deadlock => session_table.deadlock(slot)?,
+                None if due == WakeReason::Expire => session_table.expire(slot)?,
+                None => session_table.settle(Some(slot))?,
             }
         }
     };
-    arrivals.extend(cast.new_pauses()?);
-    let mut done = Done {
+    responses.extend(session_table.new_pauses()?);
+    let mut done = Effects {
         own: None,
-        own_arrival: None,
+        own_response: None,
         others: Vec::new(),
     };
-    for arrival in arrivals {
-        if own_member == Some(arrival.member) && done.own_arrival.is_none() {
-            done.own = Some(arrival.outcome());
-            done.own_arrival = Some(arrival);
+    for response in responses {
+        if own_slot == Some(response.slot) && done.own_response.is_none() {
+            done.own = Some(response.outcome());
+            done.own_response = Some(response);
         } else {
-            done.others.push(arrival);
+            done.others.push(response);
         }
     }
-    if let Some(member) = waits_for.filter(|member| done.own.is_none() && cast.is_busy(*member)) {
-        let label = &cast.members[member].label.clone();
-        let waiting = cast.waiting()?;
+    if let Some(slot) = waits_for.filter(|slot| done.own.is_none() && session_table.is_busy(*slot))
+    {
+        let label = &session_table.entries[slot].label.clone();
+        let waiting = session_table.blocked_sessions()?;
         let found = waiting.into_iter().find(|w| w.session == *label);
         done.own = Some(Outcome::Waits(found.map_or(Vec::new(), |w| w.blockers)));
     }
@@ -195,8 +201,8 @@ fn pause_plan(granularity: Granularity, pauses: Vec<(String, String)>) -> Option
 fn pinned_pauses(pinned: &Pinned, scripts: &[Script]) -> Vec<(String, String)> {
     let text = |process: usize, step: usize| {
         let state = scripts[process].start();
-        match scripts[process].fixed_act(step, &state, &|| 0) {
-            Act::Send(statement) => Some(statement.sql.to_string()),
+        match scripts[process].pinned_action(step, &state, &|| 0) {
+            Action::Send(statement) => Some(statement.sql.to_string()),
             _ => None,
         }
     };
@@ -213,7 +219,7 @@ fn pinned_pauses(pinned: &Pinned, scripts: &[Script]) -> Vec<(String, String)> {
             | PinnedAction::Resume(session) => running[session.process],
             _ => None,
         };
-        let then = event.expected.then.iter();
+        let then = event.expected.resumed.iter();
         let others = then.map(|(session, step, outcome)| (Some((session.process, *step)), outcome));
         for (step, outcome) in std::iter::once((own, &event.expected.own)).chain(others) {
             if let (Some((process, step)), Expected::Pauses(Some(row))) = (step, outcome)
@@ -244,38 +250,38 @@ fn file_pauses(file: &ScheduleFile) -> Vec<(String, String)> {
 }
 
 /// An outcome by itself, as files write it.
-fn plain(outcome: &Outcome) -> String {
+fn format_outcome(outcome: &Outcome) -> String {
     describe(outcome, &Outcome::Waits(Vec::new()))
 }
 
 fn ok() -> Outcome {
-    Outcome::Done(rowlock_model::Reply::default())
+    Outcome::Done(rowlock_model::QueryResult::default())
 }
 
 /// Runs a pinned schedule.
-pub(super) fn pinned(
-    stage: &mut dyn Stage,
+pub(super) fn run_pinned(
+    harness: &mut dyn Harness,
     case: &Case,
     pinned: &Pinned,
     stop_at_difference: bool,
 ) -> Result<Replay, ReplayError> {
-    let server = stage.version()?;
+    let server = harness.version()?;
     let refs = sessions(&pinned.processes);
     let parts = refs.iter().map(|session| {
         let process = &pinned.processes[session.process];
-        Part {
+        SessionConfig {
             label: session_label(&pinned.processes, *session),
             process: session.process,
             isolation: process.isolation,
             connect: process.connect.as_ref().map(|text| text.text.clone()),
         }
     });
-    let member = |session: SessionRef| refs.iter().position(|r| *r == session).unwrap_or(0);
+    let slot = |session: SessionRef| refs.iter().position(|r| *r == session).unwrap_or(0);
     let victims: Vec<usize> = pinned
         .events
         .iter()
         .filter_map(|event| match event.action {
-            PinnedAction::Deadlock(session) => Some(member(session)),
+            PinnedAction::Deadlock(session) => Some(slot(session)),
             _ => None,
         })
         .collect();
@@ -283,29 +289,29 @@ pub(super) fn pinned(
     let scripts: Vec<Script> = pinned
         .processes
         .iter()
-        .filter_map(|process| Script::of(process, case.database))
+        .filter_map(|process| Script::for_process(process, case.database))
         .collect();
     let plan = pause_plan(pinned.granularity, pinned_pauses(pinned, &scripts));
     let parts = parts.collect();
     let clients = (case.pooler, case.found_rows);
-    let cast = Cast::open(stage, setup, parts, &victims, plan, clients)?;
+    let session_table = SessionTable::open(harness, setup, parts, &victims, plan, clients)?;
     let states = scripts.iter().map(Script::start).collect();
     let mut run = PinnedRun {
         pinned,
         refs: &refs,
-        cast,
+        session_table,
         scripts,
         states,
-        come: VecDeque::new(),
+        early_responses: VecDeque::new(),
         elapsed_micros: 0,
     };
     let mut steps = Vec::new();
     for number in 0..pinned.events.len() {
-        let step = match run.event(number) {
+        let step = match run.run_event(number) {
             Ok(step) => step,
             Err(error) => {
                 let so_far = Replay::conclude(server, steps, Vec::new());
-                return so_far.ended(error, stop_at_difference);
+                return so_far.ended_early(error, stop_at_difference);
             }
         };
         let stop = step.verdict != StepVerdict::Same && stop_at_difference;
@@ -316,13 +322,13 @@ pub(super) fn pinned(
     }
     let mut finals = Vec::new();
     for query in &pinned.finals {
-        let got = Outcome::of(&run.cast.query(&query.sql.text)?);
+        let actual = Outcome::from_result(&run.session_table.query(&query.sql.text)?);
         finals.push(FinalQuery {
             sql: query.sql.text.clone(),
             expected: query.rows.to_string(),
-            same: query.rows.accepts(&got),
-            got: plain(&got),
-            outcome: got,
+            matches: query.rows.accepts(&actual),
+            actual: format_outcome(&actual),
+            outcome: actual,
         });
     }
     Ok(Replay::conclude(server, steps, finals))
@@ -331,44 +337,49 @@ pub(super) fn pinned(
 struct PinnedRun<'a, 'b> {
     pinned: &'a Pinned,
     refs: &'a [SessionRef],
-    cast: Cast<'b>,
+    session_table: SessionTable<'b>,
     scripts: Vec<Script>,
     states: Vec<ScriptState>,
     /// Answers that came before the token that expects them.
-    come: VecDeque<Arrival>,
+    early_responses: VecDeque<Response>,
     elapsed_micros: i64,
 }
 
 impl PinnedRun<'_, '_> {
-    fn member(&self, session: SessionRef) -> usize {
+    fn slot(&self, session: SessionRef) -> usize {
         let found = self.refs.iter().position(|r| *r == session);
         found.unwrap_or(0)
     }
 
-    fn event(&mut self, number: usize) -> Result<Step, ReplayError> {
+    fn run_event(&mut self, number: usize) -> Result<Step, ReplayError> {
         let pinned = self.pinned;
         let event = &pinned.events[number];
         let expected = &event.expected;
-        let first = match (expected.then.first(), pinned.events.get(number + 1)) {
-            (Some((session, ..)), _) => Some(self.member(*session)),
+        let first = match (expected.resumed.first(), pinned.events.get(number + 1)) {
+            (Some((session, ..)), _) => Some(self.slot(*session)),
             (None, Some(next)) => match next.action {
-                PinnedAction::Resume(session) => Some(self.member(session)),
+                PinnedAction::Resume(session) => Some(self.slot(session)),
                 _ => None,
             },
             (None, None) => None,
         };
-        let (what, choice, sent) = self.what(number)?;
+        let (operation, choice, sent) = self.plan_event(number)?;
         let actor = self.actor(&choice, sent.as_ref());
-        let done = perform(&mut self.cast, what, first, &mut self.come)?;
+        let done = perform(
+            &mut self.session_table,
+            operation,
+            first,
+            &mut self.early_responses,
+        )?;
         let own = done.own.clone().unwrap_or_else(ok);
-        if let Some(arrival) = &done.own_arrival {
-            self.learn(arrival)?;
+        if let Some(response) = &done.own_response {
+            self.record_response(response)?;
         }
-        for arrival in &done.others {
-            self.learn(arrival)?;
+        for response in &done.others {
+            self.record_response(response)?;
         }
-        let waiting = self.cast.waiting()?;
-        let events = events(&self.cast, choice, actor, sent, &done);
+        let waiting = self.session_table.blocked_sessions()?;
+        let events = build_events(&self.session_table, choice, actor, sent, &done);
         let verdict = self.verdict(number, &own, done.others);
         Ok(Step {
             token: event.token.clone(),
@@ -379,19 +390,23 @@ impl PinnedRun<'_, '_> {
     }
 
     /// Gives the answer to the local state of its process, for the bindings of later steps.
-    fn learn(&mut self, arrival: &Arrival) -> Result<(), ReplayError> {
-        let process = self.cast.members[arrival.member].process;
+    fn record_response(&mut self, response: &Response) -> Result<(), ReplayError> {
+        let process = self.session_table.entries[response.slot].process;
         let now = || now_micros(self.elapsed_micros);
-        let answer = match &arrival.came {
-            Came::Answer(harness::Answer::Exec(result)) => Answer::Exec(result.clone()),
-            Came::Answer(harness::Answer::Batch(result)) => Answer::Batch(result.clone()),
-            Came::Pause(_) => return Ok(()),
+        let answer = match &response.kind {
+            ResponseKind::Completed(harness::StatementResult::Exec(result)) => {
+                ActionResult::Exec(result.clone())
+            }
+            ResponseKind::Completed(harness::StatementResult::Batch(result)) => {
+                ActionResult::Batch(result.clone())
+            }
+            ResponseKind::Paused(_) => return Ok(()),
         };
         let state = &mut self.states[process];
-        Ok(self.scripts[process].fixed_done(arrival.sent.index, state, &answer, &now)?)
+        Ok(self.scripts[process].complete_pinned(response.request.index, state, &answer, &now)?)
     }
 
-    fn actor(&self, choice: &Choice, sent: Option<&Sent>) -> Arc<str> {
+    fn actor(&self, choice: &Choice, sent: Option<&InFlight>) -> Arc<str> {
         let label = match choice {
             Choice::Advance(_) => return "".into(),
             Choice::Crash(p) | Choice::Step(p, _) | Choice::Lose(p, ..) | Choice::Cancel(p, _) => {
@@ -409,39 +424,47 @@ impl PinnedRun<'_, '_> {
             | Choice::Expire(s)
             | Choice::Notice(s)
             | Choice::Kill(s)
-            | Choice::Late(s) => self.cast.members[usize::from(s.0)].label.clone(),
+            | Choice::Late(s) => self.session_table.entries[usize::from(s.0)].label.clone(),
         };
         label.into()
     }
 
-    fn what(&mut self, number: usize) -> Result<(Move, Choice, Option<Sent>), ReplayError> {
-        let session_id = |member: usize| SessionId(member as u8);
+    fn plan_event(
+        &mut self,
+        number: usize,
+    ) -> Result<(Operation, Choice, Option<InFlight>), ReplayError> {
+        let session_id = |slot: usize| SessionId(slot as u8);
         let process_id = |process: usize| ProcessId(process as u8);
         let event = &self.pinned.events[number];
-        let due = |this: &Self, session: SessionRef, due: Due, choice: fn(SessionId) -> Choice| {
-            let member = this.member(session);
-            let sent = this
-                .come
-                .iter()
-                .find(|a| a.member == member)
-                .map(|a| a.sent.clone());
-            (Move::Due(member, due), choice(session_id(member)), sent)
-        };
+        let due =
+            |this: &Self, session: SessionRef, due: WakeReason, choice: fn(SessionId) -> Choice| {
+                let slot = this.slot(session);
+                let sent = this
+                    .early_responses
+                    .iter()
+                    .find(|a| a.slot == slot)
+                    .map(|a| a.request.clone());
+                (Operation::Await(slot, due), choice(session_id(slot)), sent)
+            };
         Ok(match event.action {
             PinnedAction::Step(process, step) => {
-                let (what, sent) = self.step(number, process, step)?;
-                (what, Choice::Step(process_id(process), RequestId(0)), sent)
+                let (operation, sent) = self.plan_step(number, process, step)?;
+                (
+                    operation,
+                    Choice::Step(process_id(process), RequestId(0)),
+                    sent,
+                )
             }
             PinnedAction::Lose(process, step, loss) => {
-                let (_, sent) = self.step(number, process, step)?;
+                let (_, sent) = self.plan_step(number, process, step)?;
                 let session = self.pinned.processes[process].steps()[step].session;
-                let member = self.member(SessionRef { process, session });
+                let slot = self.slot(SessionRef { process, session });
                 let choice = Choice::Lose(process_id(process), RequestId(0), loss);
-                (Move::Lose(member, sent.clone(), loss), choice, sent)
+                (Operation::Lose(slot, sent.clone(), loss), choice, sent)
             }
             PinnedAction::Observe(observer) => {
                 let sql = self.pinned.observers[observer].sql.text.clone();
-                let sent = Sent {
+                let sent = InFlight {
                     step: Some(event.token.clone()),
                     index: 0,
                     statement: Statement {
@@ -450,97 +473,97 @@ impl PinnedRun<'_, '_> {
                         batch: false,
                     },
                 };
-                (Move::Observe(sql), Choice::Advance(0), Some(sent))
+                (Operation::Observe(sql), Choice::Advance(0), Some(sent))
             }
             PinnedAction::Advance(by) => {
                 let micros = by.as_micros() as i64;
                 self.elapsed_micros += micros;
-                (Move::Advance(by), Choice::Advance(micros), None)
+                (Operation::Advance(by), Choice::Advance(micros), None)
             }
             PinnedAction::Crash(process) => {
                 let members = (0..self.refs.len()).filter(|m| self.refs[*m].process == process);
                 let choice = Choice::Crash(process_id(process));
-                (Move::Drop(members.collect()), choice, None)
+                (Operation::Disconnect(members.collect()), choice, None)
             }
             PinnedAction::Notice(process) => {
-                let member = self.member(SessionRef {
+                let slot = self.slot(SessionRef {
                     process,
                     session: 0,
                 });
-                let choice = Choice::Notice(session_id(member));
-                (Move::Notice(process, None), choice, None)
+                let choice = Choice::Notice(session_id(slot));
+                (Operation::Notice(process, None), choice, None)
             }
             PinnedAction::Kill(session) => {
-                let member = self.member(session);
-                (Move::Kill(member), Choice::Kill(session_id(member)), None)
+                let slot = self.slot(session);
+                (Operation::Kill(slot), Choice::Kill(session_id(slot)), None)
             }
             PinnedAction::Continue(session) => {
-                let member = self.member(session);
-                let choice = Choice::Continue(session_id(member));
-                (Move::Continue(member), choice, None)
+                let slot = self.slot(session);
+                let choice = Choice::Continue(session_id(slot));
+                (Operation::Continue(slot), choice, None)
             }
             PinnedAction::Route(session, backend) => {
-                let member = self.member(session);
-                let choice = Choice::Route(session_id(member), backend);
-                (Move::Route(member, backend), choice, None)
+                let slot = self.slot(session);
+                let choice = Choice::Route(session_id(slot), backend);
+                (Operation::Route(slot, backend), choice, None)
             }
             PinnedAction::Late(session) => {
-                let member = self.member(session);
-                (Move::Late(member), Choice::Late(session_id(member)), None)
+                let slot = self.slot(session);
+                (Operation::Late(slot), Choice::Late(session_id(slot)), None)
             }
-            PinnedAction::Resume(s) => due(self, s, Due::Resume, Choice::Resume),
-            PinnedAction::Deadlock(s) => due(self, s, Due::Deadlock, Choice::Deadlock),
-            PinnedAction::Expire(s) => due(self, s, Due::Expire, Choice::Expire),
+            PinnedAction::Resume(s) => due(self, s, WakeReason::Resume, Choice::Resume),
+            PinnedAction::Deadlock(s) => due(self, s, WakeReason::Deadlock, Choice::Deadlock),
+            PinnedAction::Expire(s) => due(self, s, WakeReason::Expire, Choice::Expire),
         })
     }
 
     /// What a step of a process does, and the statement if it sends one.
-    fn step(
+    fn plan_step(
         &mut self,
         number: usize,
         process: usize,
         index: usize,
-    ) -> Result<(Move, Option<Sent>), ReplayError> {
+    ) -> Result<(Operation, Option<InFlight>), ReplayError> {
         let step = &self.pinned.processes[process].steps()[index];
         let session = step.session;
-        let member = self.member(SessionRef { process, session });
+        let slot = self.slot(SessionRef { process, session });
         let now = || now_micros(self.elapsed_micros);
-        let act = self.scripts[process].fixed_act(index, &self.states[process], &now);
+        let act = self.scripts[process].pinned_action(index, &self.states[process], &now);
         let statement = match act {
-            Act::Send(statement) => statement,
-            Act::Close => return Ok((Move::Close(member), None)),
+            Action::Send(statement) => statement,
+            Action::Close => return Ok((Operation::Close(slot), None)),
             _ => {
                 let state = &mut self.states[process];
-                self.scripts[process].fixed_done(index, state, &Answer::Done, &now)?;
-                return Ok((Move::Nothing, None));
+                self.scripts[process].complete_pinned(index, state, &ActionResult::Done, &now)?;
+                return Ok((Operation::Nothing, None));
             }
         };
-        check_idle(&self.cast, member, number)?;
-        let sent = Sent {
+        check_idle(&self.session_table, slot, number)?;
+        let sent = InFlight {
             step: Some(step.name.clone()),
             index,
             statement,
         };
-        Ok((Move::Send(member, sent.clone()), Some(sent)))
+        Ok((Operation::Send(slot, sent.clone()), Some(sent)))
     }
 
     /// Compares an event with its expectation. Answers that a later token expects are kept for it.
-    fn verdict(&mut self, number: usize, own: &Outcome, others: Vec<Arrival>) -> StepVerdict {
+    fn verdict(&mut self, number: usize, own: &Outcome, others: Vec<Response>) -> StepVerdict {
         let event = &self.pinned.events[number];
         let expected = &event.expected;
-        let came: Vec<String> = others.iter().map(|a| self.arrival_text(a)).collect();
-        let mut others: Vec<Option<Arrival>> = others.into_iter().map(Some).collect();
+        let received: Vec<String> = others.iter().map(|a| self.response_text(a)).collect();
+        let mut others: Vec<Option<Response>> = others.into_iter().map(Some).collect();
         let mut all_same = expected.own.accepts(own);
         let mut other_branch = all_same;
         let mut missing = false;
-        for (session, _, outcome) in &expected.then {
-            let member = self.member(*session);
-            let came = others
+        for (session, _, outcome) in &expected.resumed {
+            let slot = self.slot(*session);
+            let received = others
                 .iter_mut()
-                .find(|other| other.as_ref().is_some_and(|a| a.member == member))
+                .find(|other| other.as_ref().is_some_and(|a| a.slot == slot))
                 .and_then(Option::take);
-            match came {
-                Some(arrival) if outcome.accepts(&arrival.outcome()) => {}
+            match received {
+                Some(response) if outcome.accepts(&response.outcome()) => {}
                 Some(_) => {
                     all_same = false;
                     other_branch = false;
@@ -560,11 +583,11 @@ impl PinnedRun<'_, '_> {
                 }
                 _ => None,
             });
-        let due: Vec<usize> = due.map(|session| self.member(session)).collect();
+        let due: Vec<usize> = due.map(|session| self.slot(session)).collect();
         let mut surplus = false;
-        for arrival in others.into_iter().flatten() {
-            match due.contains(&arrival.member) {
-                true => self.come.push_back(arrival),
+        for response in others.into_iter().flatten() {
+            match due.contains(&response.slot) {
+                true => self.early_responses.push_back(response),
                 false => surplus = true,
             }
         }
@@ -572,15 +595,15 @@ impl PinnedRun<'_, '_> {
             return StepVerdict::Same;
         }
         let expected_text = self.expected_text(number);
-        let got = self.got_text(own, &came);
+        let actual = self.actual_text(own, &received);
         match other_branch && missing && surplus {
             true => StepVerdict::OtherBranch {
                 expected: expected_text,
-                got,
+                actual,
             },
             false => StepVerdict::Differs {
                 expected: expected_text,
-                got,
+                actual,
             },
         }
     }
@@ -588,7 +611,7 @@ impl PinnedRun<'_, '_> {
     fn expected_text(&self, number: usize) -> String {
         let expected = &self.pinned.events[number].expected;
         let mut text = expected.own.to_string();
-        for (session, step, outcome) in &expected.then {
+        for (session, step, outcome) in &expected.resumed {
             let label = session_label(&self.pinned.processes, *session);
             let step = &self.pinned.processes[session.process].steps()[*step].name;
             text += &format!("; {label}:{step} {outcome}");
@@ -597,16 +620,16 @@ impl PinnedRun<'_, '_> {
     }
 
     /// What came, as files write it: the event's own outcome and those that came with it.
-    fn got_text(&self, own: &Outcome, came: &[String]) -> String {
-        let mut parts = vec![plain(own)];
-        parts.extend_from_slice(came);
+    fn actual_text(&self, own: &Outcome, received: &[String]) -> String {
+        let mut parts = vec![format_outcome(own)];
+        parts.extend_from_slice(received);
         parts.join("; ")
     }
 
-    fn arrival_text(&self, arrival: &Arrival) -> String {
-        let label = &self.cast.members[arrival.member].label;
-        let step = arrival.sent.step.as_deref().unwrap_or_default();
-        format!("{label}:{step} {}", plain(&arrival.outcome()))
+    fn response_text(&self, response: &Response) -> String {
+        let label = &self.session_table.entries[response.slot].label;
+        let step = response.request.step.as_deref().unwrap_or_default();
+        format!("{label}:{step} {}", format_outcome(&response.outcome()))
     }
 }
 
@@ -616,26 +639,30 @@ fn now_micros(elapsed_micros: i64) -> i64 {
     START_MICROS + elapsed_micros
 }
 
-fn check_idle(cast: &Cast<'_>, member: usize, number: usize) -> Result<(), ReplayError> {
-    match cast.is_busy(member) {
+fn check_idle(
+    session_table: &SessionTable<'_>,
+    slot: usize,
+    number: usize,
+) -> Result<(), ReplayError> {
+    match session_table.is_busy(slot) {
         false => Ok(()),
         true => Err(ReplayError::Schedule {
             number: number + 1,
             message: format!(
                 "{} still waits for the answer to its last statement",
-                cast.members[member].label
+                session_table.entries[slot].label
             ),
         }),
     }
 }
 
 /// The event with its outcome on this stage, and those of the sessions that went on.
-fn events(
-    cast: &Cast<'_>,
+fn build_events(
+    session_table: &SessionTable<'_>,
     choice: Choice,
     actor: Arc<str>,
-    sent: Option<Sent>,
-    done: &Done,
+    sent: Option<InFlight>,
+    done: &Effects,
 ) -> Vec<Event> {
     // An observer's look is a move of the clock by nothing.
     let sends = matches!(
@@ -649,23 +676,23 @@ fn events(
         statement: sent.filter(|_| sends).map(|sent| sent.statement),
         outcome: done.own.clone(),
     }];
-    events.extend(done.others.iter().map(|arrival| Event {
-        choice: Choice::Resume(SessionId(arrival.member as u8)),
-        actor: cast.members[arrival.member].label.as_str().into(),
-        step: arrival.sent.step.clone(),
+    events.extend(done.others.iter().map(|response| Event {
+        choice: Choice::Resume(SessionId(response.slot as u8)),
+        actor: session_table.entries[response.slot].label.as_str().into(),
+        step: response.request.step.clone(),
         statement: None,
-        outcome: Some(arrival.outcome()),
+        outcome: Some(response.outcome()),
     }));
     events
 }
 
 /// Runs a schedule file.
-pub(super) fn file(
-    stage: &mut dyn Stage,
+pub(super) fn run_file(
+    harness: &mut dyn Harness,
     file: &ScheduleFile,
     stop_at_difference: bool,
 ) -> Result<Replay, ReplayError> {
-    let server = stage.version()?;
+    let server = harness.version()?;
     let mut parts = Vec::new();
     for (process, p) in file.processes.iter().enumerate() {
         for session in 0..p.sessions {
@@ -673,7 +700,7 @@ pub(super) fn file(
                 0 => p.label.to_string(),
                 n => format!("{}/{}", p.label, n + 1),
             };
-            parts.push(part(file, process, label));
+            parts.push(session_config(file, process, label));
         }
     }
     let labels: Vec<String> = parts.iter().map(|part| part.label.clone()).collect();
@@ -687,21 +714,21 @@ pub(super) fn file(
     let plan = pause_plan(file.granularity, file_pauses(file));
     let setup = file.setup.as_deref();
     let clients = (file.pooler, file.found_rows);
-    let cast = Cast::open(stage, setup, parts, &victims, plan, clients)?;
+    let session_table = SessionTable::open(harness, setup, parts, &victims, plan, clients)?;
     let mut run = FileRun {
         file,
-        cast,
-        come: VecDeque::new(),
-        has_passed: false,
-        numbers: Numbers::of(&file.numbers),
+        session_table,
+        early_responses: VecDeque::new(),
+        had_unobserved_wait: false,
+        ids: IdMap::new(&file.server_ids),
     };
     let mut steps = Vec::new();
     for number in 0..file.schedule.events.len() {
-        let step = match run.event(number) {
+        let step = match run.run_event(number) {
             Ok(step) => step,
             Err(error) => {
                 let so_far = Replay::conclude(server, steps, Vec::new());
-                return so_far.ended(error, stop_at_difference);
+                return so_far.ended_early(error, stop_at_difference);
             }
         };
         let stop = step.verdict != StepVerdict::Same && stop_at_difference;
@@ -712,26 +739,26 @@ pub(super) fn file(
     }
     let mut finals = Vec::new();
     if let Some(check) = &file.check {
-        let got = Outcome::of(&run.cast.query(check)?);
-        let shows = matches!(&got, Outcome::Done(reply) if !reply.rows.is_empty());
+        let actual = Outcome::from_result(&run.session_table.query(check)?);
+        let shows = matches!(&actual, Outcome::Done(reply) if !reply.rows.is_empty());
         finals.push(FinalQuery {
             sql: Arc::clone(check),
             expected: "at least one row, which is the violation".into(),
-            same: shows,
-            got: plain(&got),
-            outcome: got,
+            matches: shows,
+            actual: format_outcome(&actual),
+            outcome: actual,
         });
     }
     Ok(Replay::conclude(server, steps, finals))
 }
 
-fn part(file: &ScheduleFile, process: usize, label: String) -> Part {
+fn session_config(file: &ScheduleFile, process: usize, label: String) -> SessionConfig {
     let p = file.processes.get(process);
     let default = match file.processes.is_empty() {
         true => default_isolation(file.database),
         false => file.isolation,
     };
-    Part {
+    SessionConfig {
         label,
         process,
         isolation: p.and_then(|p| p.isolation).unwrap_or(default),
@@ -741,27 +768,32 @@ fn part(file: &ScheduleFile, process: usize, label: String) -> Part {
 
 struct FileRun<'a, 'b> {
     file: &'a ScheduleFile,
-    cast: Cast<'b>,
+    session_table: SessionTable<'b>,
     /// Answers that came before the event that expects them: a live server does not let a granted
     /// lock wait.
-    come: VecDeque<Arrival>,
+    early_responses: VecDeque<Response>,
     /// A session went on and waited again without being seen: which of several went on first is open.
-    has_passed: bool,
+    had_unobserved_wait: bool,
     /// What the file's numbers are on this stage.
-    numbers: Numbers,
+    ids: IdMap,
 }
 
 impl FileRun<'_, '_> {
     /// The member of a session label; one that connects in the middle of the schedule is added.
-    fn member(&mut self, actor: &str, process: Option<usize>) -> usize {
-        if let Some(found) = self.cast.members.iter().position(|m| m.label == actor) {
+    fn slot(&mut self, actor: &str, process: Option<usize>) -> usize {
+        if let Some(found) = self
+            .session_table
+            .entries
+            .iter()
+            .position(|m| m.label == actor)
+        {
             return found;
         }
         let base = actor.rsplit_once('/').map_or(actor, |(base, _)| base);
         let by_label = || self.file.processes.iter().position(|p| *p.label == *base);
         let process = process.or_else(by_label).unwrap_or(usize::MAX);
-        let part = part(self.file, process, actor.to_owned());
-        self.cast.add(part)
+        let part = session_config(self.file, process, actor.to_owned());
+        self.session_table.add(part)
     }
 
     /// The members that wait and, as the schedule has it, go on some time after event `number`, when
@@ -771,11 +803,11 @@ impl FileRun<'_, '_> {
         if file.granularity != Granularity::Statement || file.pooler > 0 {
             return Vec::new();
         }
-        let members = self.cast.members.iter().enumerate();
-        let late = members.filter(|(index, member)| {
+        let members = self.session_table.entries.iter().enumerate();
+        let late = members.filter(|(index, slot)| {
             let mut events = file.schedule.events[number..].iter().enumerate();
-            let next = events.find(|(_, event)| *event.actor == *member.label);
-            self.cast.is_busy(*index)
+            let next = events.find(|(_, event)| *event.actor == *slot.label);
+            self.session_table.is_busy(*index)
                 && matches!(next, Some((1.., event)) if matches!(event.choice, Choice::Resume(_)))
         });
         late.map(|(index, _)| index).collect()
@@ -783,7 +815,7 @@ impl FileRun<'_, '_> {
 
     /// Whether a session goes on at this event, waits again, and the server does the next event by itself
     /// as well. A live server does both at once, so nobody sees it wait.
-    fn is_passing(&self, number: usize) -> bool {
+    fn is_unobservable_wait(&self, number: usize) -> bool {
         let events = &self.file.schedule.events;
         let next = events.get(number + 1).map(|event| event.choice);
         matches!(events[number].choice, Choice::Resume(_))
@@ -791,34 +823,45 @@ impl FileRun<'_, '_> {
             && matches!(next, Some(Choice::Resume(_) | Choice::Deadlock(_)))
     }
 
-    fn event(&mut self, number: usize) -> Result<Step, ReplayError> {
+    fn run_event(&mut self, number: usize) -> Result<Step, ReplayError> {
         let events_of_file = &self.file.schedule.events;
         let event = &events_of_file[number];
         let first = match events_of_file.get(number + 1) {
             Some(next) if matches!(next.choice, Choice::Resume(_)) => {
-                Some(self.member(&next.actor, None))
+                Some(self.slot(&next.actor, None))
             }
             _ => None,
         };
         let held = self.late_waiters(number);
-        self.cast.hold(&held)?;
-        let what = self.what(event, number)?;
-        let mut done = perform(&mut self.cast, what, first, &mut self.come)?;
-        if self.is_passing(number)
-            && let Some(arrival) = done.own_arrival.take()
+        self.session_table.hold(&held)?;
+        let operation = self.plan_event(event, number)?;
+        let mut done = perform(
+            &mut self.session_table,
+            operation,
+            first,
+            &mut self.early_responses,
+        )?;
+        if self.is_unobservable_wait(number)
+            && let Some(response) = done.own_response.take()
         {
-            self.come.push_back(arrival);
-            self.has_passed = true;
+            self.early_responses.push_back(response);
+            self.had_unobserved_wait = true;
             done.own.clone_from(&event.outcome);
         }
-        let waiting = self.cast.waiting()?;
+        let waiting = self.session_table.blocked_sessions()?;
         let sent = event
             .statement
             .as_ref()
-            .map(|statement| sent(event, statement));
-        let events = events(&self.cast, event.choice, event.actor.clone(), sent, &done);
+            .map(|statement| to_in_flight(event, statement));
+        let events = build_events(
+            &self.session_table,
+            event.choice,
+            event.actor.clone(),
+            sent,
+            &done,
+        );
         let verdict = self.verdict(event, &done);
-        self.come.extend(done.others);
+        self.early_responses.extend(done.others);
         Ok(Step {
             token: token(event),
             events,
@@ -827,53 +870,65 @@ impl FileRun<'_, '_> {
         })
     }
 
-    fn what(&mut self, event: &Event, number: usize) -> Result<Move, ReplayError> {
+    fn plan_event(&mut self, event: &Event, number: usize) -> Result<Operation, ReplayError> {
         let sent_now = match &event.statement {
-            Some(statement) => Some(sent(event, &self.translated(statement, number)?)),
+            Some(statement) => Some(to_in_flight(event, &self.translate_ids(statement, number)?)),
             None => None,
         };
         Ok(match (event.choice, sent_now) {
             (Choice::Step(process, _), Some(sent)) => {
-                let member = self.member(&event.actor, Some(usize::from(process.0)));
-                check_idle(&self.cast, member, number)?;
-                Move::Send(member, sent)
+                let slot = self.slot(&event.actor, Some(usize::from(process.0)));
+                check_idle(&self.session_table, slot, number)?;
+                Operation::Send(slot, sent)
             }
-            (Choice::Step(..) | Choice::Cancel(..), _) => Move::Nothing,
+            (Choice::Step(..) | Choice::Cancel(..), _) => Operation::Nothing,
             (Choice::Lose(process, _, loss), sent) => {
-                let member = self.member(&event.actor, Some(usize::from(process.0)));
-                Move::Lose(member, sent, loss)
+                let slot = self.slot(&event.actor, Some(usize::from(process.0)));
+                Operation::Lose(slot, sent, loss)
             }
             (Choice::Advance(micros), _) => {
-                Move::Advance(Duration::from_micros(micros.max(0).unsigned_abs()))
+                Operation::Advance(Duration::from_micros(micros.max(0).unsigned_abs()))
             }
             (Choice::Crash(process), _) => {
                 let process = usize::from(process.0);
-                let members = self.cast.members.iter().enumerate();
+                let members = self.session_table.entries.iter().enumerate();
                 let of_process = members.filter(|(_, m)| m.process == process);
-                Move::Drop(of_process.map(|(at, _)| at).collect())
+                Operation::Disconnect(of_process.map(|(at, _)| at).collect())
             }
             (Choice::Notice(_), _) => {
-                let member = self.member(&event.actor, None);
-                let process = self.cast.members[member].process;
-                match self.cast.has_ghosts(process) {
-                    true => Move::Notice(process, None),
+                let slot = self.slot(&event.actor, None);
+                let process = self.session_table.entries[slot].process;
+                match self.session_table.has_orphans(process) {
+                    true => Operation::Notice(process, None),
                     // Its client is not lost: it closed the session because it was done.
-                    false => Move::Close(member),
+                    false => Operation::Close(slot),
                 }
             }
-            (Choice::Kill(_), _) => Move::Kill(self.member(&event.actor, None)),
-            (Choice::Continue(_), _) => Move::Continue(self.member(&event.actor, None)),
-            (Choice::Route(_, backend), _) => Move::Route(self.member(&event.actor, None), backend),
-            (Choice::Late(_), _) => Move::Late(self.member(&event.actor, None)),
-            (Choice::Resume(_), _) => Move::Due(self.member(&event.actor, None), Due::Resume),
-            (Choice::Deadlock(_), _) => Move::Due(self.member(&event.actor, None), Due::Deadlock),
-            (Choice::Expire(_), _) => Move::Due(self.member(&event.actor, None), Due::Expire),
+            (Choice::Kill(_), _) => Operation::Kill(self.slot(&event.actor, None)),
+            (Choice::Continue(_), _) => Operation::Continue(self.slot(&event.actor, None)),
+            (Choice::Route(_, backend), _) => {
+                Operation::Route(self.slot(&event.actor, None), backend)
+            }
+            (Choice::Late(_), _) => Operation::Late(self.slot(&event.actor, None)),
+            (Choice::Resume(_), _) => {
+                Operation::Await(self.slot(&event.actor, None), WakeReason::Resume)
+            }
+            (Choice::Deadlock(_), _) => {
+                Operation::Await(self.slot(&event.actor, None), WakeReason::Deadlock)
+            }
+            (Choice::Expire(_), _) => {
+                Operation::Await(self.slot(&event.actor, None), WakeReason::Expire)
+            }
         })
     }
 
     /// A statement with the numbers that this stage has for those of the file.
-    fn translated(&self, statement: &Statement, number: usize) -> Result<Statement, ReplayError> {
-        let args = statement.args.iter().map(|arg| self.numbers.translate(arg));
+    fn translate_ids(
+        &self,
+        statement: &Statement,
+        number: usize,
+    ) -> Result<Statement, ReplayError> {
+        let args = statement.args.iter().map(|arg| self.ids.translate(arg));
         let args: Result<Vec<_>, String> = args.collect();
         let args = args.map_err(|unknown| ReplayError::Schedule {
             number: number + 1,
@@ -885,39 +940,40 @@ impl FileRun<'_, '_> {
         })
     }
 
-    fn verdict(&mut self, event: &Event, done: &Done) -> StepVerdict {
+    fn verdict(&mut self, event: &Event, done: &Effects) -> StepVerdict {
         let Some(expected) = &event.outcome else {
             return StepVerdict::Same;
         };
         let lost = matches!(event.choice, Choice::Lose(..));
-        let got = done.own.clone().unwrap_or_else(ok);
-        if lost || same(expected, &got, &mut self.numbers) {
+        let actual = done.own.clone().unwrap_or_else(ok);
+        if lost || outcomes_match(expected, &actual, &mut self.ids) {
             return StepVerdict::Same;
         }
-        let (expected_text, mut got_text) = (describe(expected, &got), describe(&got, expected));
+        let (expected_text, mut actual_text) =
+            (describe(expected, &actual), describe(&actual, expected));
         // The session that should go on still waits, and another one went on instead.
         let due = matches!(event.choice, Choice::Resume(_) | Choice::Deadlock(_));
-        let other = done.others.iter().chain(&self.come).next();
-        let is_open = matches!(got, Outcome::Waits(_)) || self.has_passed;
+        let other = done.others.iter().chain(&self.early_responses).next();
+        let is_open = matches!(actual, Outcome::Waits(_)) || self.had_unobserved_wait;
         match other.filter(|_| due && is_open) {
             Some(other) => {
-                let label = &self.cast.members[other.member].label;
-                got_text += &format!("; {label} {}", describe(&other.outcome(), expected));
+                let label = &self.session_table.entries[other.slot].label;
+                actual_text += &format!("; {label} {}", describe(&other.outcome(), expected));
                 StepVerdict::OtherBranch {
                     expected: expected_text,
-                    got: got_text,
+                    actual: actual_text,
                 }
             }
             None => StepVerdict::Differs {
                 expected: expected_text,
-                got: got_text,
+                actual: actual_text,
             },
         }
     }
 }
 
-fn sent(event: &Event, statement: &Statement) -> Sent {
-    Sent {
+fn to_in_flight(event: &Event, statement: &Statement) -> InFlight {
+    InFlight {
         step: event.step.clone(),
         index: 0,
         statement: statement.clone(),
@@ -926,7 +982,7 @@ fn sent(event: &Event, statement: &Statement) -> Sent {
 
 /// The event in short, as its file writes it.
 fn token(event: &Event) -> Arc<str> {
-    let what = match event.choice {
+    let operation = match event.choice {
         Choice::Advance(micros) => return format!("+{}ms", micros / 1000).into(),
         Choice::Step(..) => "",
         Choice::Resume(_) => "resumes ",
@@ -942,5 +998,7 @@ fn token(event: &Event) -> Arc<str> {
         Choice::Cancel(..) => "cancelled ",
     };
     let step = event.step.as_deref().unwrap_or_default();
-    format!("{} {what}{step}", event.actor).trim_end().into()
+    format!("{} {operation}{step}", event.actor)
+        .trim_end()
+        .into()
 }

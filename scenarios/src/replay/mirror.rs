@@ -3,11 +3,11 @@
 use rowlock_model::Outcome;
 use rowlock_model::schedule::Event;
 
-use super::branch::allowed;
-use super::compare::{describe, same};
-use super::server_ids::Numbers;
-use super::{Replay, ReplayError, Script, run};
-use crate::harness::Stage;
+use super::branch::find_matching_branch;
+use super::compare::{describe, outcomes_match};
+use super::server_ids::IdMap;
+use super::{Replay, ReplayError, ReplaySource, run};
+use crate::harness::Harness;
 
 /// How two stages agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,12 +53,12 @@ pub struct Difference {
 /// # Errors
 /// One of the stages failed, or the schedule cannot be run there.
 pub fn mirror(
-    left: &mut dyn Stage,
-    right: &mut dyn Stage,
-    script: Script<'_>,
+    left: &mut dyn Harness,
+    right: &mut dyn Harness,
+    script: ReplaySource<'_>,
 ) -> Result<Mirror, ReplayError> {
     let right = run(right, script, false)?;
-    let allowed = allowed(left, script, &right, true)?;
+    let allowed = find_matching_branch(left, script, &right, true)?;
     let agreement = match (&allowed.difference, allowed.other_branch) {
         (Some(_), _) => Agreement::Differs,
         (None, true) => Agreement::OtherBranch,
@@ -73,8 +73,8 @@ pub fn mirror(
     })
 }
 
-pub(super) fn difference(left: &Replay, right: &Replay) -> Option<Difference> {
-    let mut numbers = Numbers::of(&left.numbers);
+pub(super) fn first_difference(left: &Replay, right: &Replay) -> Option<Difference> {
+    let mut ids = IdMap::new(&left.server_ids);
     for (index, (l, r)) in left.steps.iter().zip(&right.steps).enumerate() {
         let waiting = |step: &super::Step| {
             let pairs = step.waiting.iter();
@@ -82,12 +82,12 @@ pub(super) fn difference(left: &Replay, right: &Replay) -> Option<Difference> {
                 .map(|w| format!("{} waits for {}", w.session, w.blockers.join(", ")))
                 .collect::<Vec<_>>()
         };
-        let (l_events, r_events) = (in_order(&l.events), in_order(&r.events));
+        let (l_events, r_events) = (canonical_order(&l.events), canonical_order(&r.events));
         let outcomes = l_events.len() == r_events.len()
             && l_events
                 .iter()
                 .zip(&r_events)
-                .all(|(l, r)| same_event(l, r, &mut numbers));
+                .all(|(l, r)| events_match(l, r, &mut ids));
         let (l_waiting, r_waiting) = (waiting(l), waiting(r));
         if !outcomes || l_waiting != r_waiting {
             let text = |events: &[&Event], other: &[&Event], waiting: &[String]| {
@@ -115,8 +115,8 @@ pub(super) fn difference(left: &Replay, right: &Replay) -> Option<Difference> {
             });
         }
     }
-    if left.steps.len() != right.steps.len() || left.ended != right.ended {
-        let text = |run: &Replay| match &run.ended {
+    if left.steps.len() != right.steps.len() || left.ended_early != right.ended_early {
+        let text = |run: &Replay| match &run.ended_early {
             Some(why) => why.clone(),
             None => format!("{} steps", run.steps.len()),
         };
@@ -127,17 +127,17 @@ pub(super) fn difference(left: &Replay, right: &Replay) -> Option<Difference> {
         });
     }
     let finals = left.finals.iter().zip(&right.finals);
-    let mut different =
-        finals.filter(|(l, r)| l.got != r.got && !same(&l.outcome, &r.outcome, &mut numbers));
+    let mut different = finals
+        .filter(|(l, r)| l.actual != r.actual && !outcomes_match(&l.outcome, &r.outcome, &mut ids));
     different.next().map(|(l, r)| Difference {
         step: None,
-        left: l.got.clone(),
-        right: r.got.clone(),
+        left: l.actual.clone(),
+        right: r.actual.clone(),
     })
 }
 
 /// The event itself, then those who went on by their labels: the order among them is not compared.
-fn in_order(events: &[Event]) -> Vec<&Event> {
+fn canonical_order(events: &[Event]) -> Vec<&Event> {
     let mut ordered: Vec<&Event> = events.iter().collect();
     if let Some((_, others)) = ordered.split_first_mut() {
         others.sort_by(|l, r| l.actor.cmp(&r.actor));
@@ -145,9 +145,9 @@ fn in_order(events: &[Event]) -> Vec<&Event> {
     ordered
 }
 
-fn same_event(left: &Event, right: &Event, numbers: &mut Numbers) -> bool {
+fn events_match(left: &Event, right: &Event, ids: &mut IdMap) -> bool {
     let outcomes = match (&left.outcome, &right.outcome) {
-        (Some(left), Some(right)) => same(left, right, numbers),
+        (Some(left), Some(right)) => outcomes_match(left, right, ids),
         (left, right) => left.is_none() && right.is_none(),
     };
     left.actor == right.actor && left.step == right.step && outcomes

@@ -17,28 +17,28 @@ use std::sync::Arc;
 use rowlock_model::schedule::Event;
 
 use crate::expr::EvalError;
-use crate::harness::{Stage, StageError};
+use crate::harness::{Harness, HarnessError};
 use crate::pinned::Pinned;
 use crate::scenario::Case;
 use crate::schedule::ScheduleFile;
-use rowlock_model::server_id::Numbered;
+use rowlock_model::server_id::ServerIdKind;
 
-pub use branch::{Allowed, allowed};
+pub use branch::{BranchMatch, find_matching_branch};
 pub use mirror::{Agreement, Difference, Mirror, mirror};
-use rowlock_model::server_id::numbers_in;
+use rowlock_model::server_id::collect_server_ids;
 
 /// A run could not be carried out; says nothing about the scenario's outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// The stage failed.
     #[error("{0}")]
-    Stage(#[from] StageError),
+    Harness(#[from] HarnessError),
     /// This server cannot be made to do what the schedule is about.
     #[error("{}", .0.message)]
-    Impossible(StageError),
+    Impossible(HarnessError),
     /// The script that makes the initial state, or that prepares a session, was refused.
     #[error("{what} was refused: {error}")]
-    Refused {
+    ScriptFailed {
         /// Which script.
         what: String,
         /// What the server said.
@@ -59,7 +59,7 @@ pub enum ReplayError {
 
 /// What is run.
 #[derive(Clone, Copy, Debug)]
-pub enum Script<'a> {
+pub enum ReplaySource<'a> {
     /// A pinned schedule of a case.
     Pinned(&'a Case, &'a Pinned),
     /// A schedule file.
@@ -75,14 +75,14 @@ pub struct Step {
     /// on because of it.
     pub events: Vec<Event>,
     /// Who waits after it.
-    pub waiting: Vec<Waiting>,
+    pub waiting: Vec<BlockedSession>,
     /// How it compares.
     pub verdict: StepVerdict,
 }
 
 /// A session that waits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Waiting {
+pub struct BlockedSession {
     /// Its label.
     pub session: String,
     /// The labels of those it waits for, sorted.
@@ -101,7 +101,7 @@ pub enum StepVerdict {
         /// What is expected.
         expected: String,
         /// What came.
-        got: String,
+        actual: String,
     },
     /// The server chose another way where it is free to choose: another waiter went on first, or
     /// another session was the victim of a deadlock.
@@ -109,7 +109,7 @@ pub enum StepVerdict {
         /// What is expected.
         expected: String,
         /// What came.
-        got: String,
+        actual: String,
     },
 }
 
@@ -132,11 +132,11 @@ pub struct FinalQuery {
     /// What is expected.
     pub expected: String,
     /// What came.
-    pub got: String,
+    pub actual: String,
     /// The same, with its types.
     pub outcome: rowlock_model::Outcome,
     /// Whether that is the same.
-    pub same: bool,
+    pub matches: bool,
 }
 
 /// A run.
@@ -151,32 +151,34 @@ pub struct Replay {
     /// What it comes to.
     pub conclusion: Conclusion,
     /// Numbers in it that stand for sessions and transactions, as far as the stage knows.
-    pub numbers: Vec<(Numbered, i64)>,
+    pub server_ids: Vec<(ServerIdKind, i64)>,
     /// Why it ended early: the schedule asked for something that cannot be done in the branch that
     /// the server took. Only where differences do not end a run.
-    pub ended: Option<String>,
+    pub ended_early: Option<String>,
 }
 
 /// Runs a schedule on a stage, from a fresh database, up to the first step that is not as expected.
 ///
 /// # Errors
 /// The stage failed, or the schedule cannot be run at all.
-pub fn replay(stage: &mut dyn Stage, script: Script<'_>) -> Result<Replay, ReplayError> {
-    run(stage, script, true)
+pub fn replay(harness: &mut dyn Harness, script: ReplaySource<'_>) -> Result<Replay, ReplayError> {
+    run(harness, script, true)
 }
 
 /// The lines a schedule consists of, for one stage: either kind of script.
 fn run(
-    stage: &mut dyn Stage,
-    script: Script<'_>,
+    harness: &mut dyn Harness,
+    script: ReplaySource<'_>,
     stop_at_difference: bool,
 ) -> Result<Replay, ReplayError> {
     let mut run = match script {
-        Script::Pinned(case, pinned) => fixed::pinned(stage, case, pinned, stop_at_difference),
-        Script::File(file) => fixed::file(stage, file, stop_at_difference),
+        ReplaySource::Pinned(case, pinned) => {
+            fixed::run_pinned(harness, case, pinned, stop_at_difference)
+        }
+        ReplaySource::File(file) => fixed::run_file(harness, file, stop_at_difference),
     }?;
     let events = run.steps.iter().flat_map(|step| &step.events);
-    run.numbers = numbers_in(events, |number| stage.numbered(number));
+    run.server_ids = collect_server_ids(events, |number| harness.server_id_kind(number));
     Ok(run)
 }
 
@@ -193,31 +195,31 @@ impl Replay {
 
     /// What the simulator says to the step that is not as expected: the server was free to take that
     /// way, or it was not.
-    pub fn judge(&mut self, is_allowed: bool) {
+    pub fn classify_divergence(&mut self, is_allowed: bool) {
         let Conclusion::DivergedAt(at) = self.conclusion else {
             return;
         };
         let verdict = &mut self.steps[at].verdict;
-        if let StepVerdict::Differs { expected, got } | StepVerdict::OtherBranch { expected, got } =
-            verdict
+        if let StepVerdict::Differs { expected, actual }
+        | StepVerdict::OtherBranch { expected, actual } = verdict
         {
-            let (expected, got) = (std::mem::take(expected), std::mem::take(got));
+            let (expected, actual) = (std::mem::take(expected), std::mem::take(actual));
             *verdict = match is_allowed {
-                true => StepVerdict::OtherBranch { expected, got },
-                false => StepVerdict::Differs { expected, got },
+                true => StepVerdict::OtherBranch { expected, actual },
+                false => StepVerdict::Differs { expected, actual },
             };
         }
     }
 
     /// The run ended before the schedule did.
-    fn ended(
+    fn ended_early(
         mut self,
         error: ReplayError,
         stop_at_difference: bool,
     ) -> Result<Replay, ReplayError> {
         match error {
             ReplayError::Schedule { message, .. } if !stop_at_difference => {
-                self.ended = Some(message);
+                self.ended_early = Some(message);
                 Ok(self)
             }
             error => Err(error),
@@ -231,7 +233,7 @@ impl Replay {
             .position(|step| step.verdict != StepVerdict::Same);
         let conclusion = match diverged {
             Some(at) => Conclusion::DivergedAt(at),
-            None if finals.iter().all(|query| query.same) => Conclusion::Confirmed,
+            None if finals.iter().all(|query| query.matches) => Conclusion::Confirmed,
             None => Conclusion::Refuted,
         };
         Replay {
@@ -239,8 +241,8 @@ impl Replay {
             steps,
             finals,
             conclusion,
-            numbers: Vec::new(),
-            ended: None,
+            server_ids: Vec::new(),
+            ended_early: None,
         }
     }
 }

@@ -4,57 +4,57 @@
 
 use rowlock_model::Value;
 
-use super::uuid::Uuids;
-use rowlock_model::server_id::Numbered;
+use super::uuid::UuidMap;
+use rowlock_model::server_id::ServerIdKind;
 
 /// Pairs of numbers that stand for the same thing.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Numbers {
+pub(super) struct IdMap {
     /// Those of the simulator: only these are compared in this way.
-    known: Vec<(Numbered, i64)>,
+    known: Vec<(ServerIdKind, i64)>,
     /// What each of them is on the other side.
-    pairs: Vec<(Numbered, i64, i64)>,
+    pairs: Vec<(ServerIdKind, i64, i64)>,
     /// The same for random identifiers.
-    uuids: Uuids,
+    uuids: UuidMap,
 }
 
-impl Numbers {
-    pub(super) fn of(known: &[(Numbered, i64)]) -> Numbers {
-        Numbers {
+impl IdMap {
+    pub(super) fn new(known: &[(ServerIdKind, i64)]) -> IdMap {
+        IdMap {
             known: known.to_vec(),
             pairs: Vec::new(),
-            uuids: Uuids::default(),
+            uuids: UuidMap::default(),
         }
     }
 
-    fn kind(&self, number: i64) -> Option<Numbered> {
+    fn kind(&self, number: i64) -> Option<ServerIdKind> {
         let mut known = self.known.iter();
         known.find(|(_, n)| *n == number).map(|(kind, _)| *kind)
     }
 
     /// Whether two values are the same, or stand for the same. Makes a pair of numbers that were not
     /// seen before.
-    pub(super) fn agree(&mut self, expected: &Value, got: &Value) -> bool {
-        match (expected, got) {
+    pub(super) fn unify(&mut self, expected: &Value, actual: &Value) -> bool {
+        match (expected, actual) {
             (Value::Int(e), Value::Int(g)) => match self.kind(*e) {
-                Some(kind) => self.agree_numbers(kind, *e, *g),
+                Some(kind) => self.unify_ids(kind, *e, *g),
                 None => e == g,
             },
             (Value::Array(e), Value::Array(g)) => {
-                e.len() == g.len() && e.iter().zip(g.iter()).all(|(e, g)| self.agree(e, g))
+                e.len() == g.len() && e.iter().zip(g.iter()).all(|(e, g)| self.unify(e, g))
             }
-            (Value::Text(e), Value::Text(g)) => self.uuids.agree(e, g),
-            (Value::Bytes(e), Value::Bytes(g)) => self.uuids.agree_bytes(e, g),
-            _ => expected == got,
+            (Value::Text(e), Value::Text(g)) => self.uuids.unify(e, g),
+            (Value::Bytes(e), Value::Bytes(g)) => self.uuids.unify_bytes(e, g),
+            _ => expected == actual,
         }
     }
 
-    fn agree_numbers(&mut self, kind: Numbered, expected: i64, got: i64) -> bool {
+    fn unify_ids(&mut self, kind: ServerIdKind, expected: i64, actual: i64) -> bool {
         let mut pairs = self.pairs.iter();
-        match pairs.find(|(k, e, g)| *k == kind && (*e == expected || *g == got)) {
-            Some((_, e, g)) => (*e, *g) == (expected, got),
+        match pairs.find(|(k, e, g)| *k == kind && (*e == expected || *g == actual)) {
+            Some((_, e, g)) => (*e, *g) == (expected, actual),
             None => {
-                self.pairs.push((kind, expected, got));
+                self.pairs.push((kind, expected, actual));
                 true
             }
         }
@@ -87,20 +87,20 @@ impl Numbers {
 mod tests {
     use super::*;
 
-    fn numbers() -> Numbers {
-        Numbers::of(&[
-            (Numbered::Process, 101),
-            (Numbered::Process, 102),
-            (Numbered::Transaction, 7),
+    fn numbers() -> IdMap {
+        IdMap::new(&[
+            (ServerIdKind::Process, 101),
+            (ServerIdKind::Process, 102),
+            (ServerIdKind::Transaction, 7),
         ])
     }
 
-    fn agree(numbers: &mut Numbers, expected: i64, got: i64) -> bool {
-        numbers.agree(&Value::Int(expected), &Value::Int(got))
+    fn agree(numbers: &mut IdMap, expected: i64, actual: i64) -> bool {
+        numbers.unify(&Value::Int(expected), &Value::Int(actual))
     }
 
     #[test]
-    fn a_number_stands_for_one_other_in_both_directions() {
+    fn id_mapping_is_bijective() {
         let mut numbers = numbers();
         assert!(agree(&mut numbers, 101, 5001));
         assert!(agree(&mut numbers, 101, 5001));
@@ -116,18 +116,18 @@ mod tests {
     }
 
     #[test]
-    fn kinds_are_apart_and_other_values_are_compared_as_they_are() {
+    fn kinds_are_independent_and_other_values_compare_literally() {
         let mut numbers = numbers();
         assert!(agree(&mut numbers, 101, 7));
         assert!(agree(&mut numbers, 7, 7));
         assert!(!agree(&mut numbers, 3, 4));
         let list = |items: [i64; 2]| Value::Array(items.map(Value::Int).to_vec().into());
-        assert!(numbers.agree(&list([101, 1]), &list([7, 1])));
-        assert!(!numbers.agree(&list([101, 1]), &list([8, 1])));
+        assert!(numbers.unify(&list([101, 1]), &list([7, 1])));
+        assert!(!numbers.unify(&list([101, 1]), &list([8, 1])));
     }
 
     #[test]
-    fn arguments_are_those_of_the_other_side() {
+    fn arguments_are_translated() {
         let mut numbers = numbers();
         assert_eq!(numbers.translate(&Value::Int(101)), Err("101".to_owned()));
         assert!(agree(&mut numbers, 101, 5001));

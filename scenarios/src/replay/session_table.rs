@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::schedule::{Loss, SessionId, Statement};
-use rowlock_model::{Batch, DbError, Isolation, Outcome, Reply};
+use rowlock_model::{BatchResult, DbError, Isolation, Outcome, QueryResult};
 
-use super::{ReplayError, Waiting};
-use crate::harness::{Answer, Completion, PausePlan, Paused, Stage};
+use super::{BlockedSession, ReplayError};
+use crate::harness::{Completion, Harness, PausePlan, Paused, StatementResult};
 
 /// A session as a schedule names it.
-pub(super) struct Member {
+pub(super) struct SessionEntry {
     pub(super) label: String,
     pub(super) process: usize,
     isolation: Isolation,
@@ -18,16 +18,16 @@ pub(super) struct Member {
     /// The open session; `None` before it is opened, and after its client knows it to be lost.
     id: Option<SessionId>,
     /// What it is busy with.
-    busy: Option<Sent>,
+    in_flight: Option<InFlight>,
     /// A statement that the client believes lost and that has not run yet.
-    held: Option<Sent>,
+    delayed: Option<InFlight>,
     /// Nobody listens to its answers any more.
-    deaf: bool,
+    client_gone: bool,
 }
 
 /// A statement on its way.
 #[derive(Clone, Debug)]
-pub(super) struct Sent {
+pub(super) struct InFlight {
     /// The name of the step.
     pub(super) step: Option<Arc<str>>,
     /// Index of the step in its program, for pinned schedules.
@@ -37,189 +37,194 @@ pub(super) struct Sent {
 
 /// An answer that came.
 #[derive(Clone, Debug)]
-pub(super) struct Arrival {
+pub(super) struct Response {
     /// Index of the member.
-    pub(super) member: usize,
-    pub(super) sent: Sent,
-    pub(super) came: Came,
+    pub(super) slot: usize,
+    pub(super) request: InFlight,
+    pub(super) kind: ResponseKind,
 }
 
 /// What came from a session.
 #[derive(Clone, Debug)]
-pub(super) enum Came {
+pub(super) enum ResponseKind {
     /// The answer to its statement.
-    Answer(Answer),
+    Completed(StatementResult),
     /// Its statement, which waited before, pauses before a row lock.
-    Pause(String),
+    Paused(String),
 }
 
-impl Arrival {
+impl Response {
     pub(super) fn outcome(&self) -> Outcome {
-        match &self.came {
-            Came::Answer(answer) => outcome_of(answer),
-            Came::Pause(row) => Outcome::Pauses(row.clone()),
+        match &self.kind {
+            ResponseKind::Completed(answer) => to_outcome(answer),
+            ResponseKind::Paused(row) => Outcome::Pauses(row.clone()),
         }
     }
 }
 
 /// Everybody who takes part, and the stage.
-pub(super) struct Cast<'a> {
-    pub(super) stage: &'a mut dyn Stage,
-    pub(super) members: Vec<Member>,
+pub(super) struct SessionTable<'a> {
+    pub(super) harness: &'a mut dyn Harness,
+    pub(super) entries: Vec<SessionEntry>,
     /// Sessions whose client is gone and that the server has not noticed: process and session.
-    ghosts: Vec<(usize, SessionId)>,
+    orphans: Vec<(usize, SessionId)>,
     /// Whether statements pause before row locks.
-    pauses: bool,
+    can_pause: bool,
     /// Who pauses, and before which row, as far as the schedule was told.
     paused: Vec<(usize, String)>,
 }
 
 /// What is known of a member before it is opened.
-pub(super) struct Part {
+pub(super) struct SessionConfig {
     pub(super) label: String,
     pub(super) process: usize,
     pub(super) isolation: Isolation,
     pub(super) connect: Option<Arc<str>>,
 }
 
-impl<'a> Cast<'a> {
+impl<'a> SessionTable<'a> {
     /// Makes the initial state and opens the sessions, in this order.
     pub(super) fn open(
-        stage: &'a mut dyn Stage,
+        harness: &'a mut dyn Harness,
         setup: Option<&str>,
-        parts: Vec<Part>,
+        configs: Vec<SessionConfig>,
         victims: &[usize],
         pauses: Option<PausePlan>,
         (pooler, found_rows): (u8, bool),
-    ) -> Result<Cast<'a>, ReplayError> {
+    ) -> Result<SessionTable<'a>, ReplayError> {
         let setup: Vec<String> = setup.map(str::to_owned).into_iter().collect();
-        stage.reset(&setup)?;
-        stage.pool(pooler).map_err(ReplayError::Impossible)?;
-        stage.count_found_rows(found_rows);
-        let mut cast = Cast {
-            stage,
-            members: Vec::new(),
-            ghosts: Vec::new(),
-            pauses: pauses.is_some() || pooler > 0,
+        harness.reset(&setup)?;
+        harness.pool(pooler).map_err(ReplayError::Impossible)?;
+        harness.count_found_rows(found_rows);
+        let mut table = SessionTable {
+            harness,
+            entries: Vec::new(),
+            orphans: Vec::new(),
+            can_pause: pauses.is_some() || pooler > 0,
             paused: Vec::new(),
         };
-        for part in parts {
-            let member = cast.add(part);
-            cast.connect(member)?;
+        for config in configs {
+            let member = table.add(config);
+            table.connect(member)?;
         }
         let victims: Vec<SessionId> = victims
             .iter()
-            .filter_map(|member| cast.members.get(*member)?.id)
+            .filter_map(|member| table.entries.get(*member)?.id)
             .collect();
-        cast.stage.plan_victims(&victims)?;
+        table.harness.plan_victims(&victims)?;
         if let Some(plan) = pauses {
-            cast.stage
+            table
+                .harness
                 .pause_at(&plan)
                 .map_err(ReplayError::Impossible)?;
         }
-        Ok(cast)
+        Ok(table)
     }
 
     /// Adds a member that will be opened before its first use.
-    pub(super) fn add(&mut self, part: Part) -> usize {
-        self.members.push(Member {
-            label: part.label,
-            process: part.process,
-            isolation: part.isolation,
-            connect: part.connect,
+    pub(super) fn add(&mut self, config: SessionConfig) -> usize {
+        self.entries.push(SessionEntry {
+            label: config.label,
+            process: config.process,
+            isolation: config.isolation,
+            connect: config.connect,
             id: None,
-            busy: None,
-            held: None,
-            deaf: false,
+            in_flight: None,
+            delayed: None,
+            client_gone: false,
         });
-        self.members.len() - 1
+        self.entries.len() - 1
     }
 
     fn connect(&mut self, member: usize) -> Result<SessionId, ReplayError> {
-        let Member {
+        let SessionEntry {
             label,
             isolation,
             connect,
             ..
-        } = &self.members[member];
-        let id = self.stage.connect(label, Some(*isolation))?;
+        } = &self.entries[member];
+        let id = self.harness.connect(label, Some(*isolation))?;
         if let Some(script) = connect {
             let statement = Statement {
                 sql: Arc::clone(script),
                 args: Vec::new(),
                 batch: true,
             };
-            self.stage.send(id, &statement)?;
-            for completion in self.stage.settle(None)? {
-                if let Outcome::Failed(error) = outcome_of(&completion.answer) {
+            self.harness.send(id, &statement)?;
+            for completion in self.harness.settle(None)? {
+                if let Outcome::Failed(error) = to_outcome(&completion.result) {
                     let what = format!("the script that prepares {label}");
-                    return Err(ReplayError::Refused { what, error });
+                    return Err(ReplayError::ScriptFailed { what, error });
                 }
             }
         }
-        let member = &mut self.members[member];
+        let member = &mut self.entries[member];
         member.id = Some(id);
-        member.deaf = false;
+        member.client_gone = false;
         Ok(id)
     }
 
     pub(super) fn id(&self, member: usize) -> Option<SessionId> {
-        self.members[member].id
+        self.entries[member].id
     }
 
     pub(super) fn is_busy(&self, member: usize) -> bool {
-        self.members[member].busy.is_some()
+        self.entries[member].in_flight.is_some()
     }
 
     /// Sends a statement and waits until everybody is at rest. What came is in the arrivals.
     pub(super) fn send(
         &mut self,
         member: usize,
-        sent: Sent,
+        request: InFlight,
         first: Option<usize>,
-    ) -> Result<Vec<Arrival>, ReplayError> {
-        let id = match self.members[member].id {
+    ) -> Result<Vec<Response>, ReplayError> {
+        let id = match self.entries[member].id {
             Some(id) => id,
             None => self.connect(member)?,
         };
-        self.stage.send(id, &sent.statement)?;
-        self.members[member].busy = Some(sent);
+        self.harness.send(id, &request.statement)?;
+        self.entries[member].in_flight = Some(request);
         self.settle(first)
     }
 
     /// Waits until everybody is at rest.
-    pub(super) fn settle(&mut self, first: Option<usize>) -> Result<Vec<Arrival>, ReplayError> {
+    pub(super) fn settle(&mut self, first: Option<usize>) -> Result<Vec<Response>, ReplayError> {
         let first = first.and_then(|member| self.id(member));
-        let completions = self.stage.settle(first)?;
-        Ok(self.arrivals(completions))
+        let completions = self.harness.settle(first)?;
+        Ok(self.to_responses(completions))
     }
 
-    fn arrivals(&mut self, completions: Vec<Completion>) -> Vec<Arrival> {
-        let mut arrivals = Vec::new();
-        for Completion { session, answer } in completions {
-            let member = self.members.iter().position(|m| m.id == Some(session));
+    fn to_responses(&mut self, completions: Vec<Completion>) -> Vec<Response> {
+        let mut responses = Vec::new();
+        for Completion {
+            session,
+            result: answer,
+        } in completions
+        {
+            let member = self.entries.iter().position(|m| m.id == Some(session));
             let Some(member) = member else {
                 continue;
             };
-            let Some(sent) = self.members[member].busy.take() else {
+            let Some(request) = self.entries[member].in_flight.take() else {
                 continue;
             };
-            let outcome = outcome_of(&answer);
+            let outcome = to_outcome(&answer);
             if let Outcome::Failed(error) = &outcome
                 && error.class == rowlock_model::ErrorClass::ConnectionLost
             {
                 // The client knows now, and connects again before the next statement.
-                self.members[member].id = None;
+                self.entries[member].id = None;
             }
-            if !self.members[member].deaf {
-                arrivals.push(Arrival {
-                    member,
-                    sent,
-                    came: Came::Answer(answer),
+            if !self.entries[member].client_gone {
+                responses.push(Response {
+                    slot: member,
+                    request,
+                    kind: ResponseKind::Completed(answer),
                 });
             }
         }
-        arrivals
+        responses
     }
 
     /// Lets a member go on that pauses before a row lock.
@@ -227,10 +232,10 @@ impl<'a> Cast<'a> {
         &mut self,
         member: usize,
         first: Option<usize>,
-    ) -> Result<Vec<Arrival>, ReplayError> {
+    ) -> Result<Vec<Response>, ReplayError> {
         self.paused.retain(|(paused, _)| *paused != member);
         if let Some(id) = self.id(member) {
-            self.stage.proceed(id)?;
+            self.harness.proceed(id)?;
         }
         self.settle(first)
     }
@@ -241,48 +246,48 @@ impl<'a> Cast<'a> {
         member: usize,
         backend: u8,
         first: Option<usize>,
-    ) -> Result<Vec<Arrival>, ReplayError> {
+    ) -> Result<Vec<Response>, ReplayError> {
         self.paused.retain(|(paused, _)| *paused != member);
         if let Some(id) = self.id(member) {
-            self.stage.route(id, backend)?;
+            self.harness.route(id, backend)?;
         }
         self.settle(first)
     }
 
     /// These members do not go on yet, when they could.
-    pub(super) fn hold(&mut self, members: &[usize]) -> Result<(), ReplayError> {
-        let ids: Vec<SessionId> = members.iter().filter_map(|m| self.id(*m)).collect();
-        Ok(self.stage.hold(&ids)?)
+    pub(super) fn hold(&mut self, slots: &[usize]) -> Result<(), ReplayError> {
+        let ids: Vec<SessionId> = slots.iter().filter_map(|m| self.id(*m)).collect();
+        Ok(self.harness.hold(&ids)?)
     }
 
     /// Of those that can go on because of what is done next, this member is the first.
-    pub(super) fn go_first(&mut self, member: usize) -> Result<(), ReplayError> {
+    pub(super) fn prioritize(&mut self, member: usize) -> Result<(), ReplayError> {
         match self.id(member) {
-            Some(id) => Ok(self.stage.go_first(id)?),
+            Some(id) => Ok(self.harness.prioritize(id)?),
             None => Ok(()),
         }
     }
 
     /// Who has begun to pause since this was last asked.
-    pub(super) fn new_pauses(&mut self) -> Result<Vec<Arrival>, ReplayError> {
-        if !self.pauses {
+    pub(super) fn new_pauses(&mut self) -> Result<Vec<Response>, ReplayError> {
+        if !self.can_pause {
             return Ok(Vec::new());
         }
         let mut paused = Vec::new();
         let mut new = Vec::new();
-        for Paused { session, before } in self.stage.paused()? {
-            let member = self.members.iter().position(|m| m.id == Some(session));
+        for Paused { session, before } in self.harness.paused()? {
+            let member = self.entries.iter().position(|m| m.id == Some(session));
             let Some(member) = member else {
                 continue;
             };
-            let Some(sent) = self.members[member].busy.clone() else {
+            let Some(request) = self.entries[member].in_flight.clone() else {
                 continue;
             };
             if !self.paused.contains(&(member, before.clone())) {
-                new.push(Arrival {
-                    member,
-                    sent,
-                    came: Came::Pause(before.clone()),
+                new.push(Response {
+                    slot: member,
+                    request,
+                    kind: ResponseKind::Paused(before.clone()),
                 });
             }
             paused.push((member, before));
@@ -292,69 +297,69 @@ impl<'a> Cast<'a> {
     }
 
     /// Lets the deadlock check of a member fire.
-    pub(super) fn deadlock(&mut self, member: usize) -> Result<Vec<Arrival>, ReplayError> {
+    pub(super) fn deadlock(&mut self, member: usize) -> Result<Vec<Response>, ReplayError> {
         let Some(id) = self.id(member) else {
             return Ok(Vec::new());
         };
-        let completions = self.stage.deadlock(id)?;
-        Ok(self.arrivals(completions))
+        let completions = self.harness.deadlock(id)?;
+        Ok(self.to_responses(completions))
     }
 
     /// Waits for a timer of a member that is due. Servers look at their timers now and then: InnoDB
     /// at those of lock waits once a second.
-    pub(super) fn expire(&mut self, member: usize) -> Result<Vec<Arrival>, ReplayError> {
-        const LOOK: Duration = Duration::from_millis(100);
-        const LOOKS: usize = 20;
-        let mut arrivals = self.settle(Some(member))?;
-        for _ in 0..LOOKS {
+    pub(super) fn expire(&mut self, member: usize) -> Result<Vec<Response>, ReplayError> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(100);
+        const MAX_POLLS: usize = 20;
+        let mut responses = self.settle(Some(member))?;
+        for _ in 0..MAX_POLLS {
             if !self.is_busy(member) {
                 break;
             }
-            arrivals.extend(self.advance(LOOK)?);
+            responses.extend(self.advance(POLL_INTERVAL)?);
         }
-        Ok(arrivals)
+        Ok(responses)
     }
 
-    pub(super) fn advance(&mut self, by: Duration) -> Result<Vec<Arrival>, ReplayError> {
-        self.stage.advance(by)?;
+    pub(super) fn advance(&mut self, by: Duration) -> Result<Vec<Response>, ReplayError> {
+        self.harness.advance(by)?;
         self.settle(None)
     }
 
     /// The clients of these members go away without a word.
-    pub(super) fn drop_clients(&mut self, members: &[usize]) -> Result<(), ReplayError> {
-        for member in members {
-            let member = &mut self.members[*member];
+    pub(super) fn drop_clients(&mut self, slots: &[usize]) -> Result<(), ReplayError> {
+        for member in slots {
+            let member = &mut self.entries[*member];
             if let Some(id) = member.id.take() {
-                member.busy = None;
-                member.deaf = true;
-                self.ghosts.push((member.process, id));
-                self.stage.drop_client(id)?;
+                member.in_flight = None;
+                member.client_gone = true;
+                self.orphans.push((member.process, id));
+                self.harness.drop_client(id)?;
             }
         }
         Ok(())
     }
 
     /// Whether the server has yet to notice that a client of this process is gone.
-    pub(super) fn has_ghosts(&self, process: usize) -> bool {
-        self.ghosts.iter().any(|(owner, _)| *owner == process)
+    pub(super) fn has_orphans(&self, process: usize) -> bool {
+        self.orphans.iter().any(|(owner, _)| *owner == process)
     }
 
     /// The server notices the ghosts of a process, or one of them, and ends them.
-    pub(super) fn notice(
+    pub(super) fn detect_disconnect(
         &mut self,
         process: usize,
         only: Option<SessionId>,
         first: Option<usize>,
-    ) -> Result<Vec<Arrival>, ReplayError> {
+    ) -> Result<Vec<Response>, ReplayError> {
         let mut kept = Vec::new();
-        for (owner, id) in std::mem::take(&mut self.ghosts) {
+        for (owner, id) in std::mem::take(&mut self.orphans) {
             if owner == process && only.is_none_or(|only| only == id) {
-                self.stage.terminate(id)?;
+                self.harness.terminate(id)?;
             } else {
                 kept.push((owner, id));
             }
         }
-        self.ghosts = kept;
+        self.orphans = kept;
         self.settle(first)
     }
 
@@ -363,9 +368,9 @@ impl<'a> Cast<'a> {
         &mut self,
         member: usize,
         first: Option<usize>,
-    ) -> Result<Vec<Arrival>, ReplayError> {
+    ) -> Result<Vec<Response>, ReplayError> {
         if let Some(id) = self.id(member) {
-            self.stage.terminate(id)?;
+            self.harness.terminate(id)?;
         }
         self.settle(first)
     }
@@ -375,57 +380,57 @@ impl<'a> Cast<'a> {
         &mut self,
         member: usize,
         first: Option<usize>,
-    ) -> Result<Vec<Arrival>, ReplayError> {
-        if let Some(id) = self.members[member].id.take() {
-            self.stage.terminate(id)?;
+    ) -> Result<Vec<Response>, ReplayError> {
+        if let Some(id) = self.entries[member].id.take() {
+            self.harness.terminate(id)?;
         }
         self.settle(first)
     }
 
     /// The connection is lost over a statement.
-    pub(super) fn lose(
+    pub(super) fn lose_connection(
         &mut self,
         member: usize,
-        sent: Sent,
+        request: InFlight,
         loss: Loss,
         first: Option<usize>,
-    ) -> Result<Vec<Arrival>, ReplayError> {
+    ) -> Result<Vec<Response>, ReplayError> {
         match loss {
             Loss::NotArrived => self.drop_clients(&[member])?,
             Loss::ReplyLost => {
-                let mut arrivals = self.send(member, sent, first)?;
+                let mut responses = self.send(member, request, first)?;
                 self.drop_clients(&[member])?;
-                arrivals.retain(|arrival| arrival.member != member);
-                return Ok(arrivals);
+                responses.retain(|response| response.slot != member);
+                return Ok(responses);
             }
-            Loss::StillRunning => self.members[member].held = Some(sent),
+            Loss::StillRunning => self.entries[member].delayed = Some(request),
         }
         self.settle(first)
     }
 
     /// A held statement runs now; its client does not hear the answer, but the schedule does.
-    pub(super) fn late(
+    pub(super) fn run_delayed(
         &mut self,
         member: usize,
         first: Option<usize>,
-    ) -> Result<Vec<Arrival>, ReplayError> {
-        match self.members[member].held.take() {
-            Some(sent) => self.send(member, sent, first),
+    ) -> Result<Vec<Response>, ReplayError> {
+        match self.entries[member].delayed.take() {
+            Some(request) => self.send(member, request, first),
             None => Ok(Vec::new()),
         }
     }
 
     /// Who waits now.
-    pub(super) fn waiting(&mut self) -> Result<Vec<Waiting>, ReplayError> {
-        let blocked = self.stage.blocked()?;
+    pub(super) fn blocked_sessions(&mut self) -> Result<Vec<BlockedSession>, ReplayError> {
+        let blocked = self.harness.blocked()?;
         let label = |id: SessionId| {
-            let member = self.members.iter().find(|m| m.id == Some(id));
-            let ghost = || self.ghosts.iter().find(|(_, ghost)| *ghost == id);
-            match (member, ghost()) {
+            let member = self.entries.iter().find(|m| m.id == Some(id));
+            let orphan = || self.orphans.iter().find(|(_, orphan)| *orphan == id);
+            match (member, orphan()) {
                 (Some(member), _) => member.label.clone(),
                 // A ghost goes by the label that it had.
                 (None, Some((process, _))) => self
-                    .members
+                    .entries
                     .iter()
                     .find(|m| m.process == *process)
                     .map_or(String::new(), |m| m.label.clone()),
@@ -436,7 +441,7 @@ impl<'a> Cast<'a> {
             let mut blockers: Vec<String> = blocked.blockers.iter().map(|id| label(*id)).collect();
             blockers.sort();
             blockers.dedup();
-            Waiting {
+            BlockedSession {
                 session: label(blocked.session),
                 blockers,
                 object: blocked.object,
@@ -446,20 +451,22 @@ impl<'a> Cast<'a> {
     }
 
     /// Runs a query on the committed state.
-    pub(super) fn query(&mut self, sql: &str) -> Result<Result<Reply, DbError>, ReplayError> {
-        Ok(self.stage.query(sql)?)
+    pub(super) fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, ReplayError> {
+        Ok(self.harness.query(sql)?)
     }
 }
 
 /// The answer as files write it: of a script, its error or its last reply.
-pub(super) fn outcome_of(answer: &Answer) -> Outcome {
+pub(super) fn to_outcome(answer: &StatementResult) -> Outcome {
     match answer {
-        Answer::Exec(result) => Outcome::of(result),
-        Answer::Batch(Err(error)) => Outcome::Failed(error.clone()),
-        Answer::Batch(Ok(Batch { replies, error, .. })) => match (error, replies.last()) {
-            (Some(error), _) => Outcome::Failed(error.clone()),
-            (None, Some(reply)) => Outcome::Done(reply.clone()),
-            (None, None) => Outcome::Done(Reply::default()),
-        },
+        StatementResult::Exec(result) => Outcome::from_result(result),
+        StatementResult::Batch(Err(error)) => Outcome::Failed(error.clone()),
+        StatementResult::Batch(Ok(BatchResult { replies, error, .. })) => {
+            match (error, replies.last()) {
+                (Some(error), _) => Outcome::Failed(error.clone()),
+                (None, Some(reply)) => Outcome::Done(reply.clone()),
+                (None, None) => Outcome::Done(QueryResult::default()),
+            }
+        }
     }
 }

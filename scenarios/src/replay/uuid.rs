@@ -11,17 +11,17 @@ const DASHES: [usize; 4] = [8, 13, 18, 23];
 
 /// Pairs of identifiers that stand for the same thing, each as 32 hexadecimal digits.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Uuids(Vec<(String, String)>);
+pub(super) struct UuidMap(Vec<(String, String)>);
 
 /// An identifier in a text: the bytes that it takes, and its digits.
-struct Found {
+struct UuidMatch {
     start: usize,
     end: usize,
     digits: String,
 }
 
 /// The first identifier of the simulator in a text, from a byte on.
-fn find(text: &str, from: usize) -> Option<Found> {
+fn find(text: &str, from: usize) -> Option<UuidMatch> {
     let lower = text.to_ascii_lowercase();
     let mut after = from;
     while let Some(at) = lower.get(after..)?.find(UUID_NODE) {
@@ -31,7 +31,7 @@ fn find(text: &str, from: usize) -> Option<Found> {
             if let Some(start) = start
                 && let Some(digits) = digits(&lower, start, length)
             {
-                return Some(Found { start, end, digits });
+                return Some(UuidMatch { start, end, digits });
             }
         }
         after = end;
@@ -57,16 +57,16 @@ fn digits(text: &str, start: usize, length: usize) -> Option<String> {
     Some(digits)
 }
 
-impl Uuids {
+impl UuidMap {
     /// Whether two texts are the same up to what identifiers stand for. Makes pairs of those that were not
     /// seen before.
-    pub(super) fn agree(&mut self, expected: &str, got: &str) -> bool {
+    pub(super) fn unify(&mut self, expected: &str, actual: &str) -> bool {
         let mut from = 0;
         while let Some(found) = find(expected, from) {
-            if expected[from..found.start] != *got.get(from..found.start).unwrap_or("\0") {
+            if expected[from..found.start] != *actual.get(from..found.start).unwrap_or("\0") {
                 return false;
             }
-            let Some(other) = digits(got, found.start, found.end - found.start) else {
+            let Some(other) = digits(actual, found.start, found.end - found.start) else {
                 return false;
             };
             if !self.pair(&found.digits, &other) {
@@ -74,30 +74,30 @@ impl Uuids {
             }
             from = found.end;
         }
-        got.get(from..) == Some(&expected[from..])
+        actual.get(from..) == Some(&expected[from..])
     }
 
     /// The same for bytes: an identifier in binary, or a text.
-    pub(super) fn agree_bytes(&mut self, expected: &[u8], got: &[u8]) -> bool {
-        if expected == got {
+    pub(super) fn unify_bytes(&mut self, expected: &[u8], actual: &[u8]) -> bool {
+        if expected == actual {
             return true;
         }
-        let (e, g) = (hex(expected), hex(got));
-        if expected.len() == 16 && got.len() == 16 && e.ends_with(UUID_NODE) {
+        let (e, g) = (hex(expected), hex(actual));
+        if expected.len() == 16 && actual.len() == 16 && e.ends_with(UUID_NODE) {
             return self.pair(&e, &g);
         }
-        match (std::str::from_utf8(expected), std::str::from_utf8(got)) {
-            (Ok(expected), Ok(got)) => self.agree(expected, got),
+        match (std::str::from_utf8(expected), std::str::from_utf8(actual)) {
+            (Ok(expected), Ok(actual)) => self.unify(expected, actual),
             _ => false,
         }
     }
 
-    fn pair(&mut self, expected: &str, got: &str) -> bool {
+    fn pair(&mut self, expected: &str, actual: &str) -> bool {
         let mut pairs = self.0.iter();
-        match pairs.find(|(e, g)| e == expected || g == got) {
-            Some((e, g)) => e == expected && g == got,
+        match pairs.find(|(e, g)| e == expected || g == actual) {
+            Some((e, g)) => e == expected && g == actual,
             None => {
-                self.0.push((expected.to_owned(), got.to_owned()));
+                self.0.push((expected.to_owned(), actual.to_owned()));
                 true
             }
         }
@@ -167,51 +167,51 @@ mod tests {
     const OTHER: &str = "7ccd780c-baba-1026-9564-5b8c656024db";
 
     #[test]
-    fn an_identifier_stands_for_one_other_in_both_directions() {
-        let mut uuids = Uuids::default();
-        assert!(uuids.agree(OWN, LIVE));
-        assert!(uuids.agree(OWN, LIVE));
-        assert!(!uuids.agree(OWN, OTHER), "one here, two there");
-        assert!(!uuids.agree(SECOND, LIVE), "two here, one there");
-        assert!(uuids.agree(SECOND, OTHER));
+    fn uuid_mapping_is_bijective() {
+        let mut uuids = UuidMap::default();
+        assert!(uuids.unify(OWN, LIVE));
+        assert!(uuids.unify(OWN, LIVE));
+        assert!(!uuids.unify(OWN, OTHER), "one here, two there");
+        assert!(!uuids.unify(SECOND, LIVE), "two here, one there");
+        assert!(uuids.unify(SECOND, OTHER));
     }
 
     #[test]
-    fn it_is_found_inside_of_texts_without_dashes_and_in_binary() {
-        let mut uuids = Uuids::default();
-        assert!(uuids.agree(&format!("w-{OWN}/{SECOND}!"), &format!("w-{LIVE}/{OTHER}!")));
-        assert!(!uuids.agree(&format!("w-{OWN}"), &format!("v-{LIVE}")));
-        assert!(!uuids.agree(&format!("{OWN}x"), LIVE));
+    fn matches_embedded_undashed_and_binary_uuids() {
+        let mut uuids = UuidMap::default();
+        assert!(uuids.unify(&format!("w-{OWN}/{SECOND}!"), &format!("w-{LIVE}/{OTHER}!")));
+        assert!(!uuids.unify(&format!("w-{OWN}"), &format!("v-{LIVE}")));
+        assert!(!uuids.unify(&format!("{OWN}x"), LIVE));
         let bare = |text: &str| text.replace('-', "").to_uppercase();
-        assert!(uuids.agree(&bare(OWN), &bare(LIVE)));
+        assert!(uuids.unify(&bare(OWN), &bare(LIVE)));
         let binary = |text: &str| {
             let text = bare(text);
             let byte = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
             (0..32).step_by(2).map(byte).collect::<Vec<u8>>()
         };
-        assert!(uuids.agree_bytes(&binary(OWN), &binary(LIVE)));
-        assert!(!uuids.agree_bytes(&binary(SECOND), &binary(LIVE)));
+        assert!(uuids.unify_bytes(&binary(OWN), &binary(LIVE)));
+        assert!(!uuids.unify_bytes(&binary(SECOND), &binary(LIVE)));
         let translated = uuids.translate(&Value::Bytes(binary(SECOND).into()));
         assert_eq!(translated, Ok(Some(Value::Bytes(binary(OTHER).into()))));
     }
 
     #[test]
-    fn other_texts_are_compared_as_they_are() {
-        let mut uuids = Uuids::default();
-        assert!(uuids.agree("é", "é"));
-        assert!(!uuids.agree("é", "e"));
+    fn other_text_compares_literally() {
+        let mut uuids = UuidMap::default();
+        assert!(uuids.unify("é", "é"));
+        assert!(!uuids.unify("é", "e"));
         assert!(
-            !uuids.agree(LIVE, OTHER),
+            !uuids.unify(LIVE, OTHER),
             "from data, not made by the simulator"
         );
     }
 
     #[test]
-    fn arguments_are_those_of_the_other_side() {
-        let mut uuids = Uuids::default();
+    fn arguments_are_translated() {
+        let mut uuids = UuidMap::default();
         let text = Value::text(format!("job {OWN}"));
         assert!(uuids.translate(&text).is_err());
-        assert!(uuids.agree(OWN, LIVE));
+        assert!(uuids.unify(OWN, LIVE));
         let expected = Value::text(format!("job {LIVE}"));
         assert_eq!(uuids.translate(&text), Ok(Some(expected)));
         assert_eq!(uuids.translate(&Value::text("job")), Ok(None));

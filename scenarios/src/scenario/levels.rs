@@ -6,7 +6,7 @@ use std::ops::Range;
 use rowlock_model::{Dialect, Isolation};
 
 use super::default_isolation;
-use super::process::{check_isolation, parsed_items, parsed_list};
+use super::process::{check_isolation, parse_items, parse_list};
 use super::reader::{Item, Reader, Table};
 
 /// Each database of a variant with its levels. `is_own` says whether `isolation` stands in the same
@@ -19,7 +19,7 @@ pub(super) fn databases(
     if !table.has("databases") {
         reader.problem(table.span.clone(), "a scenario has no `databases`");
     }
-    let databases = parsed_list::<Dialect>(table, "databases", reader).unwrap_or_default();
+    let databases = parse_list::<Dialect>(table, "databases", reader).unwrap_or_default();
     let databases: Vec<Dialect> = databases
         .into_iter()
         .map(|(database, _)| database)
@@ -27,17 +27,20 @@ pub(super) fn databases(
     let mut levels: BTreeMap<Dialect, Vec<Isolation>> = BTreeMap::new();
     if table.holds_table("isolation") {
         let items = table.table(reader, "isolation", "isolation");
-        for item in items.map(|mut items| items.rest()).unwrap_or_default() {
-            for database in named(&item, &databases, is_own, reader) {
-                let given = of_list(&item, &[database], reader);
+        for item in items
+            .map(|mut items| items.take_remaining())
+            .unwrap_or_default()
+        {
+            for database in parse_database_key(&item, &databases, is_own, reader) {
+                let given = parse_levels(&item, &[database], reader);
                 if levels.insert(database, given).is_some() {
                     let message = format!("the levels of {database} stand here twice");
                     reader.problem(item.key_span.clone(), message);
                 }
             }
         }
-    } else if let Some(given) = parsed_list::<Isolation>(table, "isolation", reader) {
-        let given = checked(given, &databases, reader);
+    } else if let Some(given) = parse_list::<Isolation>(table, "isolation", reader) {
+        let given = validate_levels(given, &databases, reader);
         levels.extend(databases.iter().map(|database| (*database, given.clone())));
     }
     let of_database = |database: Dialect| {
@@ -51,7 +54,7 @@ pub(super) fn databases(
 }
 
 /// The databases of a key: one, or several separated by commas.
-fn named(
+fn parse_database_key(
     item: &Item<'_>,
     databases: &[Dialect],
     is_own: bool,
@@ -71,17 +74,17 @@ fn named(
     found
 }
 
-fn of_list(item: &Item<'_>, databases: &[Dialect], reader: &mut Reader) -> Vec<Isolation> {
+fn parse_levels(item: &Item<'_>, databases: &[Dialect], reader: &mut Reader) -> Vec<Isolation> {
     let texts = item.list(reader).unwrap_or_default();
     let texts = texts.iter().filter_map(|item| item.text(reader)).collect();
-    let given = parsed_items::<Isolation>(texts, reader);
+    let given = parse_items::<Isolation>(texts, reader);
     if given.is_empty() {
         reader.problem(item.value.span(), "no level");
     }
-    checked(given, databases, reader)
+    validate_levels(given, databases, reader)
 }
 
-fn checked(
+fn validate_levels(
     given: Vec<(Isolation, Range<usize>)>,
     databases: &[Dialect],
     reader: &mut Reader,

@@ -17,13 +17,13 @@ use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{Dialect, ErrorClass, Guarantee, Isolation, Value};
 
-use crate::binding::Bound;
+use crate::binding::BoundStatement;
 use crate::expr::{Expr, Layout, Name};
 use crate::pinned::Pinned;
 use crate::source::{FileError, Source, Text};
 
-pub(crate) use process::no_such;
-pub use reader::duration;
+pub(crate) use process::unknown_name;
+pub use reader::parse_duration;
 
 /// A scenario file.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ impl Scenario {
     ///
     /// # Errors
     /// What is wrong in the file, and names that a schedule cannot say, each with its place.
-    pub fn of_spec(source: Source, levels: &[Isolation]) -> Result<Scenario, FileError> {
+    pub fn from_spec(source: Source, levels: &[Isolation]) -> Result<Scenario, FileError> {
         spec::scenario(source, levels)
     }
 }
@@ -212,7 +212,7 @@ pub struct Step {
 #[derive(Clone, Debug)]
 pub enum StepAction {
     /// Sends one statement.
-    Sql(Bound),
+    Sql(BoundStatement),
     /// Sends a script as one message.
     Batch(Text),
     /// Waits on the host's clock.

@@ -51,14 +51,14 @@ pub(super) fn scenario(source: Source) -> Result<Scenario, FileError> {
         problems: Vec::new(),
     };
     let top = Table::new("a scenario", document.get_ref(), 0..0);
-    let scenario = file(top, &mut reader);
+    let scenario = parse_file(top, &mut reader);
     match scenario {
         Some(scenario) if reader.problems.is_empty() => Ok(scenario),
         _ => Err(FileError::new(reader.source, reader.problems)),
     }
 }
 
-fn file(mut top: Table<'_>, reader: &mut Reader) -> Option<Scenario> {
+fn parse_file(mut top: Table<'_>, reader: &mut Reader) -> Option<Scenario> {
     let title = top.required_text(reader, "title");
     let description = top.text(reader, "description");
     let sources = top.texts(reader, "source").unwrap_or_default();
@@ -88,7 +88,7 @@ fn file(mut top: Table<'_>, reader: &mut Reader) -> Option<Scenario> {
             }
             header = (name.text, description.map_or("".into(), |d| d.text));
         }
-        cases.extend(cases_of(header, table, has_own_levels, reader));
+        cases.extend(variant_cases(header, table, has_own_levels, reader));
     }
     if cases.is_empty() && reader.problems.is_empty() {
         reader.problem(0..0, "nothing to do: no process and no pinned schedule");
@@ -103,7 +103,7 @@ fn file(mut top: Table<'_>, reader: &mut Reader) -> Option<Scenario> {
 }
 
 /// The cases of one variant.
-fn cases_of(
+fn variant_cases(
     header: (Arc<str>, Arc<str>),
     mut table: Table<'_>,
     has_own_levels: bool,
@@ -139,7 +139,7 @@ fn case(
     reader: &mut Reader,
 ) -> Option<Case> {
     table.ignore(&["databases", "isolation"]);
-    let setup = table.text_of(reader, "setup", database);
+    let setup = table.text_for_database(reader, "setup", database);
     let bounds = bounds(&mut table, reader);
     let granularity = granularity(&mut table, reader).unwrap_or_default();
     let pooler = table.integer(reader, "pooler", 0..=8).unwrap_or(0) as u8;
@@ -169,14 +169,14 @@ fn case(
         check_pooled(&processes, database, isolation, &mut table, reader);
     }
     // Names that are missing because their process has a mistake are not worth a second message.
-    let processes_are_right = reader.problems.len() == problems_before;
-    let properties = if processes_are_right {
+    let processes_are_valid = reader.problems.len() == problems_before;
+    let properties = if processes_are_valid {
         properties(&mut table, database, &mut processes, reader)
     } else {
         table.ignore(&["always", "sometimes", "at_end"]);
         Vec::new()
     };
-    let pinned = if processes_are_right {
+    let pinned = if processes_are_valid {
         pinned_schedules(&mut table, context, declared, &processes, reader)
     } else {
         table.ignore(&["pinned", "observer"]);
@@ -218,7 +218,7 @@ pub(super) fn granularity(table: &mut Table<'_>, reader: &mut Reader) -> Option<
 fn guarantees(table: &mut Table<'_>, reader: &mut Reader) -> Vec<Guarantee> {
     let mut found = Vec::new();
     for text in table.texts(reader, "guarantees").unwrap_or_default() {
-        match Guarantee::list(&text.text) {
+        match Guarantee::parse_list(&text.text) {
             Ok(list) if list.iter().all(|guarantee| found.contains(guarantee)) => {
                 reader.problem(text.span, format!("`{}` adds nothing", text.text));
             }
@@ -292,15 +292,15 @@ fn properties(
     processes: &mut [Process],
     reader: &mut Reader,
 ) -> Vec<Property> {
-    let mut groups = Groups::of(processes);
+    let mut groups = Groups::new(processes);
     let mut found: Vec<Property> = Vec::new();
     let kinds = [
         ("always", "an `always`", When::Always),
         ("sometimes", "a `sometimes`", When::Sometimes),
         ("at_end", "an `at_end`", When::AtEnd),
     ];
-    for (key, what, when) in kinds {
-        for table in table.tables(reader, key, what) {
+    for (key, description, when) in kinds {
+        for table in table.tables(reader, key, description) {
             let index = found.len();
             let Some(property) = property(table, when, index, database, &mut groups, reader) else {
                 continue;
@@ -312,7 +312,7 @@ fn properties(
             found.push(property);
         }
     }
-    groups.give_to(processes);
+    groups.apply_to(processes);
     for process in processes.iter() {
         if let Body::Steps(program) = &process.body {
             check_variables(program, reader);
@@ -417,7 +417,10 @@ fn expectations(
 ) -> Expectation {
     let table = table.table(reader, "expect", "expect");
     let mut found: Option<Expectation> = None;
-    for item in table.map(|mut table| table.rest()).unwrap_or_default() {
+    for item in table
+        .map(|mut table| table.take_remaining())
+        .unwrap_or_default()
+    {
         let selector = Selector::parse(item.key, item.key_span.clone(), declared, reader);
         let Some(text) = item.text(reader) else {
             continue;

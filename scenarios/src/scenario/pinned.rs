@@ -10,10 +10,12 @@ use super::parse::{Selector, granularity};
 use super::process::{Context, check_isolation, check_statement, is_label};
 use super::reader::{Reader, Table};
 use super::{Body, Process, Program, Step, StepAction};
-use crate::binding::Bound;
+use crate::binding::BoundStatement;
 use crate::expr::Layout;
 pub(super) use crate::pinned::Pinned;
-use crate::pinned::{Expected, Final, Names, Observer, PinnedEvent, actions, outcomes};
+use crate::pinned::{
+    Expected, Final, NameResolver, Observer, PinnedEvent, parse_actions, parse_outcomes,
+};
 use crate::source::Text;
 
 /// Reads a `[[pinned]]` for one case; `None` if it gives no outcomes for it.
@@ -45,7 +47,7 @@ pub(super) fn pinned(
 
     let mut own_processes = Vec::new();
     if own {
-        own_processes = processes_of_steps(steps, connect, levels, context, reader);
+        own_processes = processes_from_steps(steps, connect, levels, context, reader);
     } else if processes
         .iter()
         .any(|p| matches!(p.body, Body::Actor { .. }))
@@ -55,14 +57,14 @@ pub(super) fn pinned(
         return None;
     }
     let processes = if own { &own_processes } else { processes };
-    let names = Names {
+    let names = NameResolver {
         processes,
         observers,
     };
     let schedule = schedule?;
-    let tokens = actions(&schedule, &names, &mut reader.problems);
+    let tokens = parse_actions(&schedule, &names, &mut reader.problems);
     let mut expected = None;
-    for item in outcome?.rest() {
+    for item in outcome?.take_remaining() {
         let key = Selector::parse(item.key, item.key_span.clone(), declared, reader);
         let texts: Vec<Text> = item
             .list(reader)
@@ -74,7 +76,7 @@ pub(super) fn pinned(
             let message = format!("{} outcomes for {} tokens", texts.len(), tokens.len());
             reader.problem(item.value.span(), message);
         }
-        let parsed = outcomes(&texts, &names, &mut reader.problems);
+        let parsed = parse_outcomes(&texts, &names, &mut reader.problems);
         if key.is_some_and(|key| key.covers(context.database, context.isolation)) {
             expected = Some(parsed);
         }
@@ -145,16 +147,16 @@ fn finals(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Vec<
     for mut table in tables {
         let sql = table.required_text(reader, "sql");
         let rows = table.required_text(reader, "rows");
-        let databases = super::process::parsed_list::<Dialect>(&mut table, "databases", reader);
+        let databases = super::process::parse_list::<Dialect>(&mut table, "databases", reader);
         table.finish(reader);
         let (Some(sql), Some(rows)) = (sql, rows) else {
             continue;
         };
         check_statement(&sql, database, reader);
         let expected = Expected::parse(&rows.text);
-        let wanted = databases.is_none_or(|list| list.iter().any(|(d, _)| *d == database));
+        let applies = databases.is_none_or(|list| list.iter().any(|(d, _)| *d == database));
         match expected {
-            Ok(rows) if wanted => finals.push(Final { sql, rows }),
+            Ok(rows) if applies => finals.push(Final { sql, rows }),
             Ok(_) => {}
             Err(message) => reader.problem(rows.span, message),
         }
@@ -163,7 +165,7 @@ fn finals(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Vec<
 }
 
 /// The processes of a schedule with steps of its own, in the order in which they first appear.
-fn processes_of_steps(
+fn processes_from_steps(
     tables: Vec<Table<'_>>,
     connect: Option<Text>,
     levels: Option<Table<'_>>,
@@ -189,7 +191,7 @@ fn processes_of_steps(
         *sessions = (*sessions).max(step.session + 1);
         steps.push(step);
     }
-    let mut levels = own_levels(levels, &order, context.database, reader);
+    let mut levels = process_isolation_levels(levels, &order, context.database, reader);
     let mut processes = Vec::new();
     for label in order {
         let (steps, sessions) = steps.remove(&label).unwrap_or_default();
@@ -220,14 +222,17 @@ fn processes_of_steps(
     processes
 }
 
-fn own_levels(
+fn process_isolation_levels(
     levels: Option<Table<'_>>,
     labels: &[Arc<str>],
     database: Dialect,
     reader: &mut Reader,
 ) -> BTreeMap<Arc<str>, Isolation> {
     let mut found = BTreeMap::new();
-    for item in levels.map(|mut table| table.rest()).unwrap_or_default() {
+    for item in levels
+        .map(|mut table| table.take_remaining())
+        .unwrap_or_default()
+    {
         if !labels.iter().any(|label| **label == *item.key) {
             reader.problem(
                 item.key_span.clone(),
@@ -258,8 +263,8 @@ fn step(
     let span = table.span.clone();
     let process = table.required_text(reader, "process");
     let name = table.text(reader, "name");
-    let sql = table.text_of(reader, "sql", database);
-    let batch = table.text_of(reader, "batch", database);
+    let sql = table.text_for_database(reader, "sql", database);
+    let batch = table.text_for_database(reader, "batch", database);
     let app = table.text(reader, "app");
     let close = table.is_true(reader, "close");
     let session = table.integer(reader, "session", 1..=8).unwrap_or(1) as u8 - 1;
@@ -267,7 +272,7 @@ fn step(
     let action = match (sql, batch, app, close) {
         (Some(sql), None, None, false) => {
             check_statement(&sql, database, reader);
-            StepAction::Sql(Bound::verbatim(sql))
+            StepAction::Sql(BoundStatement::verbatim(sql))
         }
         (None, Some(batch), None, false) => StepAction::Batch(batch),
         (None, None, Some(app), false) => StepAction::App(app.text),
@@ -285,11 +290,14 @@ fn step(
         let message = format!("`{}` is not a process name", process.text);
         reader.problem(process.span.clone(), message);
     }
-    let place = name.as_ref().map_or(span, |name| name.span.clone());
+    let name_span = name.as_ref().map_or(span, |name| name.span.clone());
     if let Some(name) = &name
         && name.text.contains([':', '!', '/', ' ', '+', ';'])
     {
-        reader.problem(place.clone(), format!("`{}` cannot name a step", name.text));
+        reader.problem(
+            name_span.clone(),
+            format!("`{}` cannot name a step", name.text),
+        );
     }
     let step = Step {
         name: name.map_or("".into(), |name| name.text),
@@ -301,5 +309,5 @@ fn step(
         continue_on_error: true,
         cancel: false,
     };
-    Some((process.text, place, step))
+    Some((process.text, name_span, step))
 }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::{Dialect, ErrorClass, Isolation, Value};
 
-use super::reader::{Reader, Table, duration, nearest};
+use super::reader::{Reader, Table, nearest, parse_duration};
 use super::{Body, Process, Program, Step, StepAction};
-use crate::binding::{bind, bindings};
+use crate::binding::{bind, find_bindings};
 use crate::expr::{self, Attribute, Kind, Layout, Name, Path, is_word, is_word_start};
 use crate::source::Text;
 
@@ -40,7 +40,7 @@ pub(super) fn processes(
     let count = table.integer(reader, "count", 1..=16).unwrap_or(1);
     let sessions = table.integer(reader, "sessions", 1..=8).unwrap_or(1) as u8;
     let isolation = isolation(&mut table, context.database, reader).unwrap_or(context.isolation);
-    let connect = table.text_of(reader, "connect", context.database);
+    let connect = table.text_for_database(reader, "connect", context.database);
     let skew_micros = table
         .text(reader, "skew")
         .and_then(|text| skew(&text, reader))
@@ -83,7 +83,7 @@ pub(super) fn is_label(name: &str) -> bool {
 /// A level that the database has.
 fn isolation(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Option<Isolation> {
     let span = table.key_span("isolation");
-    let level = table.named::<Isolation>(reader, "isolation")?;
+    let level = table.parse_value::<Isolation>(reader, "isolation")?;
     check_isolation(database, level, span, reader);
     Some(level)
 }
@@ -106,7 +106,7 @@ fn skew(text: &Text, reader: &mut Reader) -> Option<i64> {
         Some(("-", rest)) => (-1, rest),
         _ => (0, ""),
     };
-    match duration(rest) {
+    match parse_duration(rest) {
         Ok(by) if sign != 0 => i64::try_from(by.as_micros()).ok().map(|by| sign * by),
         _ => {
             let message = format!("`{}` is not a skew; write `+20s` or `-500ms`", text.text);
@@ -172,7 +172,9 @@ pub(super) fn constants(
     table: Option<Table<'_>>,
     reader: &mut Reader,
 ) -> BTreeMap<Arc<str>, Value> {
-    let items = table.map(|mut table| table.rest()).unwrap_or_default();
+    let items = table
+        .map(|mut table| table.take_remaining())
+        .unwrap_or_default();
     let read = items
         .into_iter()
         .filter_map(|item| Some((item.key.into(), item.constant(reader)?)));
@@ -203,15 +205,24 @@ impl Scope {
             names: Vec::new(),
             sessions,
         };
-        for item in vars.map(|mut table| table.rest()).unwrap_or_default() {
+        for item in vars
+            .map(|mut table| table.take_remaining())
+            .unwrap_or_default()
+        {
             let value = item.constant(reader).unwrap_or(Value::Null);
-            scope.var(item.key, item.key_span, value, reader);
+            scope.declare_var(item.key, item.key_span, value, reader);
         }
         scope
     }
 
     /// The slot of a variable that is given or set.
-    fn var(&mut self, name: &str, span: Range<usize>, first: Value, reader: &mut Reader) -> usize {
+    fn declare_var(
+        &mut self,
+        name: &str,
+        span: Range<usize>,
+        first: Value,
+        reader: &mut Reader,
+    ) -> usize {
         check_name(name, &span, "a variable", reader);
         if let Some(slot) = self.layout.vars.iter().position(|var| **var == *name) {
             return slot;
@@ -246,12 +257,15 @@ impl Scope {
             self.names.push(name.clone());
             let set = table.table(reader, "set", "set");
             let set: Vec<(usize, Option<Text>)> = set
-                .map(|mut set| set.rest())
+                .map(|mut set| set.take_remaining())
                 .unwrap_or_default()
                 .into_iter()
                 .map(|item| {
                     let text = item.text(reader);
-                    (self.var(item.key, item.key_span, Value::Null, reader), text)
+                    (
+                        self.declare_var(item.key, item.key_span, Value::Null, reader),
+                        text,
+                    )
                 })
                 .collect();
             named.push((name, table, set));
@@ -344,8 +358,8 @@ impl Scope {
             };
             reader.problem(table.span.clone(), message);
         }
-        let sql = table.text_of(reader, "sql", database);
-        let batch = table.text_of(reader, "batch", database);
+        let sql = table.text_for_database(reader, "sql", database);
+        let batch = table.text_for_database(reader, "batch", database);
         let sleep = table.duration(reader, "sleep");
         let app = table.text(reader, "app");
         let close = table.is_true(reader, "close");
@@ -364,7 +378,7 @@ impl Scope {
             return Some(StepAction::Sql(bound));
         }
         if let Some(batch) = batch {
-            for binding in bindings(&batch.text, database) {
+            for binding in find_bindings(&batch.text, database) {
                 let message = "a batch has no bindings";
                 reader.problem(batch.locate(binding), message);
             }
@@ -384,12 +398,12 @@ impl Scope {
     fn expr(
         &mut self,
         text: &Text,
-        wanted: Kind,
+        expected: Kind,
         before: usize,
         last_use: usize,
         reader: &mut Reader,
     ) -> Option<expr::Expr> {
-        let parsed = expr::parse(text, wanted, &mut |path| {
+        let parsed = expr::parse(text, expected, &mut |path| {
             self.resolve(path, before, last_use)
         });
         parsed.map_err(|problem| reader.problems.push(problem)).ok()
@@ -406,7 +420,7 @@ impl Scope {
             return self.resolve_single(path.first);
         };
         let Some(step) = self.names.iter().position(|name| **name == *path.first) else {
-            return Err(no_such("step", path.first, &self.names));
+            return Err(unknown_name("step", path.first, &self.names));
         };
         if step >= before {
             return Err(format!(
@@ -414,7 +428,7 @@ impl Scope {
                 path.first
             ));
         }
-        let attribute = Attribute::named(attribute, *quoted, false);
+        let attribute = Attribute::from_name(attribute, *quoted, false);
         let kind = attribute.kind();
         let slot = result_slot(
             &mut self.layout,
@@ -442,7 +456,7 @@ impl Scope {
                 None if self.names.iter().any(|step| **step == *name) => Err(format!(
                     "`{name}` is a step; say what of it, as in `{name}.rows`"
                 )),
-                None => Err(no_such("variable", name, &self.layout.vars)),
+                None => Err(unknown_name("variable", name, &self.layout.vars)),
             },
         }
     }
@@ -468,7 +482,7 @@ pub(super) fn result_slot(
 }
 
 /// `there is no step `lok`; did you mean `look`?`
-pub(crate) fn no_such(what: &str, name: &str, known: &[Arc<str>]) -> String {
+pub(crate) fn unknown_name(what: &str, name: &str, known: &[Arc<str>]) -> String {
     let known: Vec<&str> = known.iter().map(|name| &**name).collect();
     match nearest(name, &known) {
         Some(near) => format!("there is no {what} `{name}`; did you mean `{near}`?"),
@@ -507,24 +521,24 @@ fn error_class(text: &Text, reader: &mut Reader) -> Option<ErrorClass> {
         let known: Vec<Arc<str>> = ErrorClass::NAMED.iter().map(|(n, _)| (*n).into()).collect();
         reader.problem(
             text.span.clone(),
-            no_such("error class", &text.text, &known),
+            unknown_name("error class", &text.text, &known),
         );
     }
     found.map(|(_, class)| *class)
 }
 
 /// Reads a list of names that parse (`databases`, `isolation`).
-pub(super) fn parsed_list<T: FromStr<Err: ToString> + Ord + Copy>(
+pub(super) fn parse_list<T: FromStr<Err: ToString> + Ord + Copy>(
     table: &mut Table<'_>,
     key: &'static str,
     reader: &mut Reader,
 ) -> Option<Vec<(T, Range<usize>)>> {
     let texts = table.texts(reader, key)?;
-    Some(parsed_items(texts, reader))
+    Some(parse_items(texts, reader))
 }
 
 /// Names that parse, each once.
-pub(super) fn parsed_items<T: FromStr<Err: ToString> + Ord + Copy>(
+pub(super) fn parse_items<T: FromStr<Err: ToString> + Ord + Copy>(
     texts: Vec<Text>,
     reader: &mut Reader,
 ) -> Vec<(T, Range<usize>)> {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use rowlock_model::Dialect;
 
-use super::process::{check_statement, no_such, result_slot};
+use super::process::{check_statement, result_slot, unknown_name};
 use super::reader::{Reader, Table};
 use super::{Body, Event, EventTest, Process, Program, Property, Query, Test, When};
-use crate::binding::{bind, bindings};
+use crate::binding::{bind, find_bindings};
 use crate::expr::{self, Attribute, Kind, Name, Path};
 use crate::source::{Problem, Text};
 
@@ -24,7 +24,7 @@ struct Group {
 }
 
 impl Groups {
-    pub(super) fn of(processes: &[Process]) -> Groups {
+    pub(super) fn new(processes: &[Process]) -> Groups {
         let mut groups: Vec<Group> = Vec::new();
         for process in processes {
             if groups.iter().all(|group| group.name != process.group) {
@@ -42,7 +42,7 @@ impl Groups {
     }
 
     /// Gives the programs, which events may have made larger, and the events to the processes.
-    pub(super) fn give_to(self, processes: &mut [Process]) {
+    pub(super) fn apply_to(self, processes: &mut [Process]) {
         for group in self.groups {
             let program = group.program.map(Arc::new);
             let events: Arc<[Event]> = group.events.into();
@@ -68,11 +68,11 @@ impl Group {
         program.is_some_and(|program| program.layout.vars.iter().any(|var| **var == *name))
     }
 
-    fn has(&self, mentions: &Mentions) -> bool {
-        mentions.steps.iter().all(|(name, _)| self.has_step(name))
-            && mentions.vars.iter().all(|(name, _)| self.has_var(name))
+    fn defines_all(&self, references: &References) -> bool {
+        references.steps.iter().all(|(name, _)| self.has_step(name))
+            && references.vars.iter().all(|(name, _)| self.has_var(name))
             // An actor's earlier results are not kept.
-            && (self.program.is_some() || mentions.steps.len() <= 1)
+            && (self.program.is_some() || references.steps.len() <= 1)
     }
 }
 
@@ -80,7 +80,7 @@ impl Group {
 const ROLLBACK: &str = "rollback";
 
 /// The texts of an event, all read with the eyes of one process.
-struct Texts {
+struct EventSource {
     event: Text,
     until: Option<Text>,
     per: Option<Text>,
@@ -98,14 +98,14 @@ pub(super) fn property(
 ) -> Option<Property> {
     let span = table.span.clone();
     let name = table.required_text(reader, "name");
-    let sql = table.text_of(reader, "sql", database);
+    let sql = table.text_for_database(reader, "sql", database);
     let event = table.text(reader, "event");
     if let Some(sql) = &sql {
         check_statement(sql, database, reader);
     }
     let test = match (sql, event) {
         (Some(sql), None) => {
-            for binding in bindings(&sql.text, database) {
+            for binding in find_bindings(&sql.text, database) {
                 let message = "a query has bindings only together with an `event`";
                 reader.problem(sql.locate(binding), message);
             }
@@ -175,7 +175,7 @@ fn event_test(
         let message = "`until` counts processes; it does not go with `per` or `sql`";
         reader.problem(until_span, message);
     }
-    let texts = Texts {
+    let texts = EventSource {
         event,
         until,
         per,
@@ -193,19 +193,19 @@ fn event_test(
 
 /// Compiles an event for each group that has all the names in it. `None` if there is a problem.
 fn compile(
-    texts: &Texts,
+    texts: &EventSource,
     property: usize,
     database: Dialect,
     groups: &mut Groups,
     problems: &mut Vec<Problem>,
 ) -> Option<Option<Query>> {
     let begin = [Some(&texts.event), texts.per.as_ref()];
-    let begin = Mentions::of(&begin, texts.query.as_ref(), database, problems)?;
-    let end = Mentions::of(&[texts.until.as_ref()], None, database, problems)?;
+    let begin = References::collect(&begin, texts.query.as_ref(), database, problems)?;
+    let end = References::collect(&[texts.until.as_ref()], None, database, problems)?;
     let mut query = None;
     let before = problems.len();
     for group in &mut groups.groups {
-        if group.has(&begin) {
+        if group.defines_all(&begin) {
             let mut compiler = Compiler::new(&begin, group);
             let condition = compiler.expr(&texts.event, Kind::Bool, problems);
             let per = texts.per.as_ref();
@@ -235,7 +235,7 @@ fn compile(
                 args,
             }));
         }
-        if let Some(until) = texts.until.as_ref().filter(|_| group.has(&end)) {
+        if let Some(until) = texts.until.as_ref().filter(|_| group.defines_all(&end)) {
             let condition = Compiler::new(&end, group).expr(until, Kind::Bool, problems);
             group.events.extend(condition.map(|condition| Event {
                 property,
@@ -247,29 +247,29 @@ fn compile(
             }));
         }
     }
-    begin.check_somebody_has(groups, &texts.event, problems);
+    begin.check_resolvable(groups, &texts.event, problems);
     if let Some(until) = &texts.until {
-        end.check_somebody_has(groups, until, problems);
+        end.check_resolvable(groups, until, problems);
     }
     (problems.len() == before).then_some(query)
 }
 
 /// The names that an event mentions, with their places.
-struct Mentions {
+struct References {
     steps: Vec<(String, std::ops::Range<usize>)>,
     vars: Vec<(String, std::ops::Range<usize>)>,
     /// It mentions `step`, or no step at all.
     any_step: bool,
 }
 
-impl Mentions {
-    fn of(
+impl References {
+    fn collect(
         texts: &[Option<&Text>],
         query: Option<&Text>,
         database: Dialect,
         problems: &mut Vec<Problem>,
-    ) -> Option<Mentions> {
-        let mut found = Mentions {
+    ) -> Option<References> {
+        let mut found = References {
             steps: Vec::new(),
             vars: Vec::new(),
             any_step: false,
@@ -321,8 +321,8 @@ impl Mentions {
     }
 
     /// An event that no process can tell is a mistake.
-    fn check_somebody_has(&self, groups: &Groups, text: &Text, problems: &mut Vec<Problem>) {
-        if groups.groups.iter().any(|group| group.has(self)) {
+    fn check_resolvable(&self, groups: &Groups, text: &Text, problems: &mut Vec<Problem>) {
+        if groups.groups.iter().any(|group| group.defines_all(self)) {
             return;
         }
         let before = problems.len();
@@ -333,8 +333,8 @@ impl Mentions {
                     _ => group.has_var(name),
                 };
                 if !groups.groups.iter().any(has) {
-                    let message = no_such(kind, name, &groups.known(kind));
-                    problems.push(Problem::new(place_of(text, name, span), message));
+                    let message = unknown_name(kind, name, &groups.known_names(kind));
+                    problems.push(Problem::new(locate_name(text, name, span), message));
                 }
             }
         }
@@ -346,7 +346,7 @@ impl Mentions {
 }
 
 impl Groups {
-    fn known(&self, kind: &str) -> Vec<Arc<str>> {
+    fn known_names(&self, kind: &str) -> Vec<Arc<str>> {
         let programs = self
             .groups
             .iter()
@@ -363,7 +363,7 @@ impl Groups {
 }
 
 /// Where a name stands in a text of the property; the text if the name stands in another one.
-fn place_of(text: &Text, name: &str, other: &std::ops::Range<usize>) -> std::ops::Range<usize> {
+fn locate_name(text: &Text, name: &str, other: &std::ops::Range<usize>) -> std::ops::Range<usize> {
     if *other != text.span {
         return other.clone();
     }
@@ -383,11 +383,11 @@ struct Compiler<'a> {
 }
 
 impl Compiler<'_> {
-    fn new<'a>(mentions: &Mentions, group: &'a mut Group) -> Compiler<'a> {
+    fn new<'a>(references: &References, group: &'a mut Group) -> Compiler<'a> {
         let mut last_use = usize::MAX;
-        if let (Some(program), false) = (&group.program, mentions.any_step) {
+        if let (Some(program), false) = (&group.program, references.any_step) {
             let index = |name: &str| program.steps.iter().position(|s| *s.name == *name);
-            let indices = mentions.steps.iter().filter_map(|(name, _)| index(name));
+            let indices = references.steps.iter().filter_map(|(name, _)| index(name));
             last_use = indices.max().unwrap_or(0);
         }
         Compiler { group, last_use }
@@ -396,10 +396,10 @@ impl Compiler<'_> {
     fn expr(
         &mut self,
         text: &Text,
-        wanted: Kind,
+        expected: Kind,
         problems: &mut Vec<Problem>,
     ) -> Option<expr::Expr> {
-        let parsed = expr::parse(text, wanted, &mut |path| self.resolve(path));
+        let parsed = expr::parse(text, expected, &mut |path| self.resolve(path));
         parsed.map_err(|problem| problems.push(problem)).ok()
     }
 
@@ -407,15 +407,15 @@ impl Compiler<'_> {
         let Some((attribute, quoted)) = &path.second else {
             return self.resolve_single(path.first);
         };
-        let of_step = path.first == "step";
-        let attribute = Attribute::named(attribute, *quoted, of_step);
+        let is_current_step = path.first == "step";
+        let attribute = Attribute::from_name(attribute, *quoted, is_current_step);
         let kind = attribute.kind();
-        let Some(program) = self.group.program.as_mut().filter(|_| !of_step) else {
-            return Ok((Name::Done(attribute), kind));
+        let Some(program) = self.group.program.as_mut().filter(|_| !is_current_step) else {
+            return Ok((Name::CurrentStep(attribute), kind));
         };
         let Some(step) = program.steps.iter().position(|s| *s.name == *path.first) else {
             // `rollback`, which is not among the steps.
-            return Ok((Name::Done(attribute), kind));
+            return Ok((Name::CurrentStep(attribute), kind));
         };
         let slot = result_slot(
             &mut program.layout,
@@ -438,11 +438,12 @@ impl Compiler<'_> {
             ("round", None) => Err("a process with an `actor` has no rounds".into()),
             (_, Some(program)) => {
                 let slot = program.layout.vars.iter().position(|var| **var == *name);
-                let slot = slot.ok_or_else(|| no_such("variable", name, &program.layout.vars))?;
+                let slot =
+                    slot.ok_or_else(|| unknown_name("variable", name, &program.layout.vars))?;
                 program.vars_read.insert(slot);
                 Ok((Name::Var(slot), Kind::Unknown))
             }
-            (_, None) => Err(no_such("variable", name, &[])),
+            (_, None) => Err(unknown_name("variable", name, &[])),
         }
     }
 }

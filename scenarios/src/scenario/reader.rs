@@ -50,7 +50,7 @@ pub(super) struct Table<'a> {
     /// The place of the header or of the inline table.
     pub(super) span: Range<usize>,
     /// What the table is, for messages.
-    what: &'static str,
+    description: &'static str,
 }
 
 #[derive(Clone)]
@@ -68,7 +68,11 @@ pub(super) struct Item<'a> {
 }
 
 impl<'a> Table<'a> {
-    pub(super) fn new(what: &'static str, table: &'a DeTable<'a>, span: Range<usize>) -> Table<'a> {
+    pub(super) fn new(
+        description: &'static str,
+        table: &'a DeTable<'a>,
+        span: Range<usize>,
+    ) -> Table<'a> {
         let mut entries: Vec<Entry<'a>> = table
             .iter()
             .map(|(key, value)| Entry {
@@ -82,7 +86,7 @@ impl<'a> Table<'a> {
             entries,
             taken: Vec::new(),
             span,
-            what,
+            description,
         }
     }
 
@@ -117,7 +121,7 @@ impl<'a> Table<'a> {
     }
 
     /// Every key that is left, in the order of the file.
-    pub(super) fn rest(&mut self) -> Vec<Item<'a>> {
+    pub(super) fn take_remaining(&mut self) -> Vec<Item<'a>> {
         let items = self.entries.drain(..).map(|entry| Item {
             key: entry.key,
             key_span: entry.key_span,
@@ -155,7 +159,7 @@ impl<'a> Table<'a> {
 
     /// A text that may differ between databases: one for all, or a table of databases (one, or several
     /// separated by commas) with the text of each.
-    pub(super) fn text_of(
+    pub(super) fn text_for_database(
         &mut self,
         reader: &mut Reader,
         key: &'static str,
@@ -166,7 +170,10 @@ impl<'a> Table<'a> {
         }
         let item = self.take(key)?;
         let mut found: Option<Text> = None;
-        for text in item.table(reader, "a text for each database")?.rest() {
+        for text in item
+            .table(reader, "a text for each database")?
+            .take_remaining()
+        {
             for name in text.key.split(',').map(str::trim) {
                 match name.parse::<Dialect>() {
                     Ok(named) if named == database && found.is_some() => {
@@ -188,7 +195,7 @@ impl<'a> Table<'a> {
 
     pub(super) fn required_text(&mut self, reader: &mut Reader, key: &'static str) -> Option<Text> {
         if !self.has(key) {
-            let message = format!("{} has no `{key}`", self.what);
+            let message = format!("{} has no `{key}`", self.description);
             reader.problem(self.span.clone(), message);
         }
         self.text(reader, key)
@@ -198,7 +205,7 @@ impl<'a> Table<'a> {
         let item = self.take(key)?;
         match item.value.get_ref() {
             DeValue::Boolean(b) => Some(*b),
-            other => item.mistyped(reader, "true or false", other),
+            other => item.type_error(reader, "true or false", other),
         }
     }
 
@@ -229,7 +236,7 @@ impl<'a> Table<'a> {
     }
 
     /// A text that stands for one of a set of names.
-    pub(super) fn named<T: FromStr<Err: ToString>>(
+    pub(super) fn parse_value<T: FromStr<Err: ToString>>(
         &mut self,
         reader: &mut Reader,
         key: &'static str,
@@ -241,7 +248,7 @@ impl<'a> Table<'a> {
 
     pub(super) fn duration(&mut self, reader: &mut Reader, key: &'static str) -> Option<Duration> {
         let text = self.text(reader, key)?;
-        let parsed = duration(&text.text);
+        let parsed = parse_duration(&text.text);
         parsed.map_err(|e| reader.problem(text.span, e)).ok()
     }
 
@@ -255,29 +262,32 @@ impl<'a> Table<'a> {
         &mut self,
         reader: &mut Reader,
         key: &'static str,
-        what: &'static str,
+        description: &'static str,
     ) -> Option<Table<'a>> {
         let item = self.take(key)?;
-        item.table(reader, what)
+        item.table(reader, description)
     }
 
     pub(super) fn tables(
         &mut self,
         reader: &mut Reader,
         key: &'static str,
-        what: &'static str,
+        description: &'static str,
     ) -> Vec<Table<'a>> {
         let Some(item) = self.take(key) else {
             return Vec::new();
         };
         let items = item.list(reader).unwrap_or_default();
-        items.iter().filter_map(|i| i.table(reader, what)).collect()
+        items
+            .iter()
+            .filter_map(|i| i.table(reader, description))
+            .collect()
     }
 
     /// Reports every key that nobody took.
     pub(super) fn finish(self, reader: &mut Reader) {
         for entry in &self.entries {
-            let message = format!("{} has no key `{}`", self.what, entry.key);
+            let message = format!("{} has no key `{}`", self.description, entry.key);
             let mut problem = Problem::new(entry.key_span.clone(), message);
             let mut known: Vec<&str> = self.taken.clone();
             known.sort_unstable();
@@ -292,7 +302,7 @@ impl<'a> Table<'a> {
 }
 
 impl<'a> Item<'a> {
-    fn mistyped<T>(&self, reader: &mut Reader, wanted: &str, found: &DeValue<'_>) -> Option<T> {
+    fn type_error<T>(&self, reader: &mut Reader, wanted: &str, found: &DeValue<'_>) -> Option<T> {
         let name = if self.key.is_empty() {
             "this".to_owned()
         } else {
@@ -315,13 +325,13 @@ impl<'a> Item<'a> {
     pub(super) fn text(&self, reader: &mut Reader) -> Option<Text> {
         match self.value.get_ref() {
             DeValue::String(s) => Some(reader.text(s, self.value.span())),
-            other => self.mistyped(reader, "text", other),
+            other => self.type_error(reader, "text", other),
         }
     }
 
     fn integer(&self, reader: &mut Reader) -> Option<i64> {
         let DeValue::Integer(integer) = self.value.get_ref() else {
-            return self.mistyped(reader, "an integer", self.value.get_ref());
+            return self.type_error(reader, "an integer", self.value.get_ref());
         };
         let parsed = i64::from_str_radix(integer.as_str(), integer.radix());
         let message = "not an integer of 64 bits";
@@ -330,10 +340,14 @@ impl<'a> Item<'a> {
             .ok()
     }
 
-    pub(super) fn table(&self, reader: &mut Reader, what: &'static str) -> Option<Table<'a>> {
+    pub(super) fn table(
+        &self,
+        reader: &mut Reader,
+        description: &'static str,
+    ) -> Option<Table<'a>> {
         match self.value.get_ref() {
-            DeValue::Table(table) => Some(Table::new(what, table, self.value.span())),
-            other => self.mistyped(reader, "a table", other),
+            DeValue::Table(table) => Some(Table::new(description, table, self.value.span())),
+            other => self.type_error(reader, "a table", other),
         }
     }
 
@@ -349,7 +363,7 @@ impl<'a> Item<'a> {
                     })
                     .collect(),
             ),
-            other => self.mistyped(reader, "a list", other),
+            other => self.type_error(reader, "a list", other),
         }
     }
 
@@ -359,7 +373,7 @@ impl<'a> Item<'a> {
             DeValue::Boolean(b) => Some((*b).into()),
             DeValue::Integer(_) => self.integer(reader).map(Into::into),
             DeValue::String(s) => Some((&**s).into()),
-            other => self.mistyped(reader, "an integer, text or a boolean", other),
+            other => self.type_error(reader, "an integer, text or a boolean", other),
         }
     }
 }
@@ -368,7 +382,7 @@ impl<'a> Item<'a> {
 ///
 /// # Errors
 /// What is wrong with the text, for a person.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text
         .find(|c: char| !c.is_ascii_digit())
         .unwrap_or(text.len());
@@ -384,12 +398,12 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         }
     };
     // A day too long is a typing error, and this keeps microseconds far inside 64 bits.
-    let most_ms: u64 = 366 * 24 * 3_600_000;
+    let max_ms: u64 = 366 * 24 * 3_600_000;
     text[..digits]
         .parse::<u64>()
         .ok()
         .and_then(|n| n.checked_mul(unit_ms))
-        .filter(|ms| *ms <= most_ms)
+        .filter(|ms| *ms <= max_ms)
         .map(Duration::from_millis)
         .ok_or_else(|| format!("`{text}` is not a duration of at most a year"))
 }
@@ -399,14 +413,14 @@ pub(crate) fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     let allowed = (name.chars().count() / 3).max(1);
     known
         .iter()
-        .map(|candidate| (distance(name, candidate), *candidate))
+        .map(|candidate| (edit_distance(name, candidate), *candidate))
         .filter(|(d, _)| *d <= allowed)
         .min()
         .map(|(_, candidate)| candidate)
 }
 
 /// Insertions, deletions and replacements between two names.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, ca) in a.chars().enumerate() {

@@ -12,9 +12,9 @@ use super::process::{check_name, is_label};
 use super::reader::Reader;
 use super::{
     Body, Case, Event, EventTest, Expectation, Process, Program, Property, Scenario, Step,
-    StepAction, Test, When, no_such,
+    StepAction, Test, When, unknown_name,
 };
-use crate::binding::Bound;
+use crate::binding::BoundStatement;
 use crate::expr::{self, Attribute, Expr, Kind, Layout, Name};
 use crate::source::{FileError, Problem, Source, Text};
 use crate::spec::{Spec, SpecSession, StepId};
@@ -22,7 +22,7 @@ use crate::sql_text::statements;
 
 /// What no interleaving may come to: a name, and the event that must not happen. Each error is one
 /// of them, but for those of statements in a transaction that has failed before.
-const FINDINGS: [(&str, &str); 5] = [
+const ERROR_PROPERTIES: [(&str, &str); 5] = [
     ("no deadlock", "step.class == 'deadlock'"),
     ("no serialization failure", "step.class == 'serialization'"),
     ("no lock failure", "step.class == 'contention'"),
@@ -37,7 +37,7 @@ const FINDINGS: [(&str, &str); 5] = [
 
 /// Reads a spec as a scenario with a case for each variant and level.
 pub(super) fn scenario(source: Source, levels: &[Isolation]) -> Result<Scenario, FileError> {
-    let spec = Spec::as_written(&source)?;
+    let spec = Spec::parse_unexpanded(&source)?;
     let mut reader = Reader {
         source,
         problems: Vec::new(),
@@ -111,7 +111,7 @@ fn case(
     isolation: Isolation,
     reader: &mut Reader,
 ) -> Case {
-    let (properties, events) = findings(reader);
+    let (properties, events) = error_properties(reader);
     let of_level = |process: &Process| Process {
         isolation,
         events: Arc::clone(&events),
@@ -122,7 +122,7 @@ fn case(
         description: "".into(),
         database: Dialect::Postgres,
         isolation,
-        setup: one_message(&spec.setups, &reader.source),
+        setup: join_setups(&spec.setups, &reader.source),
         // A timeout of the file can run out; without one the clock has nowhere to go.
         bounds: Bounds {
             clock: 1,
@@ -207,7 +207,7 @@ fn program(spec: &Spec, session: &SpecSession, ids: &[StepId], reader: &mut Read
     sent.map(|(name, sql)| Step {
         name: unique(name),
         action: match statements(&sql.text, Dialect::Postgres)[..] {
-            [_] => StepAction::Sql(Bound::verbatim(sql.clone())),
+            [_] => StepAction::Sql(BoundStatement::verbatim(sql.clone())),
             _ => StepAction::Batch(sql.clone()),
         },
         when: None,
@@ -223,7 +223,7 @@ fn program(spec: &Spec, session: &SpecSession, ids: &[StepId], reader: &mut Read
 
 /// Set-ups as one message in which every byte keeps its distance from the others, so that places in
 /// it are places in the file: what stands between two of them becomes a `;` and blanks.
-fn one_message(setups: &[Text], source: &Source) -> Option<Text> {
+fn join_setups(setups: &[Text], source: &Source) -> Option<Text> {
     let (first, rest) = setups.split_first()?;
     let mut message = first.text.to_string();
     let mut span = first.span.clone();
@@ -248,10 +248,10 @@ fn one_message(setups: &[Text], source: &Source) -> Option<Text> {
 }
 
 /// The properties, and the events by which every process tells them.
-fn findings(reader: &mut Reader) -> (Vec<Property>, Arc<[Event]>) {
+fn error_properties(reader: &mut Reader) -> (Vec<Property>, Arc<[Event]>) {
     let mut properties = Vec::new();
     let mut events = Vec::new();
-    for (property, (name, condition)) in FINDINGS.into_iter().enumerate() {
+    for (property, (name, condition)) in ERROR_PROPERTIES.into_iter().enumerate() {
         properties.push(Property {
             name: name.into(),
             when: When::Always,
@@ -263,7 +263,7 @@ fn findings(reader: &mut Reader) -> (Vec<Property>, Arc<[Event]>) {
             }),
             span: 0..0,
         });
-        events.extend(condition_of(condition, reader).map(|condition| Event {
+        events.extend(parse_condition(condition, reader).map(|condition| Event {
             property,
             ends: false,
             steps: Vec::new(),
@@ -276,7 +276,7 @@ fn findings(reader: &mut Reader) -> (Vec<Property>, Arc<[Event]>) {
 }
 
 /// A condition over the class of the step that was just done.
-fn condition_of(condition: &str, reader: &mut Reader) -> Option<Expr> {
+fn parse_condition(condition: &str, reader: &mut Reader) -> Option<Expr> {
     let text = Text {
         text: condition.into(),
         span: 0..0,
@@ -284,11 +284,11 @@ fn condition_of(condition: &str, reader: &mut Reader) -> Option<Expr> {
     };
     let parsed = expr::parse(&text, Kind::Bool, &mut |path| match &path.second {
         Some((attribute, quoted)) if path.first == "step" => {
-            let attribute = Attribute::named(attribute, *quoted, true);
+            let attribute = Attribute::from_name(attribute, *quoted, true);
             let kind = attribute.kind();
-            Ok((Name::Done(attribute), kind))
+            Ok((Name::CurrentStep(attribute), kind))
         }
-        _ => Err(no_such("step", path.first, &[])),
+        _ => Err(unknown_name("step", path.first, &[])),
     });
     parsed.map_err(|problem| reader.problems.push(problem)).ok()
 }
@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<Scenario, FileError> {
-        Scenario::of_spec(
+        Scenario::from_spec(
             Source::new("a.spec", text),
             &[Isolation::ReadCommitted, Isolation::Serializable],
         )
@@ -330,7 +330,7 @@ mod tests {
             assert!(
                 case.processes
                     .iter()
-                    .all(|p| p.events.len() == FINDINGS.len())
+                    .all(|p| p.events.len() == ERROR_PROPERTIES.len())
             );
         }
         let steps = scenario.cases[0].processes[0].steps();
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn permutations_that_send_the_same_are_one_variant() {
+    fn permutations_with_the_same_steps_share_a_variant() {
         let sessions = "session one step a { SELECT 1 } step b { SELECT 2 }\n\
                         session two step c { SELECT 3 } step d { SELECT 4 }\n\
                         session three step e { SELECT 5 }\n";
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn setups_are_one_message_that_knows_its_places() {
+    fn joined_setups_keep_source_locations() {
         let scenario = read(
             "setup { CREATE TABLE t (); -- \u{e9} }\n# \u{e9}\nsetup { CREATE TABLE u () }\n\
              session one step a { SELECT 1 }",
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_explored_is_told_with_its_place() {
+    fn invalid_names_are_reported_with_locations() {
         let error = read(
             "session \"1\" step a { SELECT 1 }\nsession two step \"a b\" { SELECT 1 }\n\
              session two step deadlock { SELECT 1 }",

@@ -20,7 +20,7 @@ pub(super) fn quote(text: &str) -> String {
             '\n' => quoted.push_str("\\n"),
             '\r' => quoted.push_str("\\r"),
             '\t' => quoted.push_str("\\t"),
-            c if is_odd(c) => {
+            c if is_unprintable(c) => {
                 let _ = write!(quoted, "\\u{{{:x}}}", u32::from(c));
             }
             c => quoted.push(c),
@@ -31,7 +31,7 @@ pub(super) fn quote(text: &str) -> String {
 }
 
 /// Characters that an editor or terminal would not show as they are.
-pub(super) fn is_odd(c: char) -> bool {
+pub(super) fn is_unprintable(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}')
 }
 
@@ -71,7 +71,7 @@ pub(super) fn write(value: &Value) -> String {
             }
             hex
         }
-        Value::Date(days) if is_common(i64::from(*days)) => {
+        Value::Date(days) if has_four_digit_year(i64::from(*days)) => {
             format!("date {}", civil::date(i64::from(*days)))
         }
         Value::Date(days) => format!("date day {days}"),
@@ -79,8 +79,8 @@ pub(super) fn write(value: &Value) -> String {
             format!("time {}", civil::time(*micros))
         }
         Value::Time(micros) => format!("time us {micros}"),
-        Value::Timestamp(micros) => format!("timestamp {}", instant(*micros)),
-        Value::TimestampTz(micros) => format!("timestamptz {}", instant(*micros)),
+        Value::Timestamp(micros) => format!("timestamp {}", format_timestamp(*micros)),
+        Value::TimestampTz(micros) => format!("timestamptz {}", format_timestamp(*micros)),
         Value::Interval {
             months,
             days,
@@ -94,12 +94,12 @@ pub(super) fn write(value: &Value) -> String {
 }
 
 /// Whether the year of a day (since 1970-01-01) has four digits.
-fn is_common(day: i64) -> bool {
+fn has_four_digit_year(day: i64) -> bool {
     (1..=9999).contains(&civil::from_days(day).0)
 }
 
-fn instant(micros: i64) -> String {
-    match is_common(micros.div_euclid(civil::DAY_MICROS)) {
+fn format_timestamp(micros: i64) -> String {
+    match has_four_digit_year(micros.div_euclid(civil::DAY_MICROS)) {
         true => civil::timestamp(micros),
         false => format!("us {micros}"),
     }
@@ -112,7 +112,7 @@ pub(super) struct Cursor<'a> {
 }
 
 /// What was expected, at the cursor.
-pub(super) type Failure = String;
+pub(super) type ParseMessage = String;
 
 impl<'a> Cursor<'a> {
     pub(super) fn new(line: &'a str) -> Cursor<'a> {
@@ -127,7 +127,7 @@ impl<'a> Cursor<'a> {
         self.rest().is_empty()
     }
 
-    pub(super) fn skip_blanks(&mut self) {
+    pub(super) fn skip_spaces(&mut self) {
         self.at = self.line.len() - self.rest().trim_start_matches(' ').len();
     }
 
@@ -163,7 +163,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// A name, plain or quoted.
-    pub(super) fn word(&mut self) -> Result<Arc<str>, Failure> {
+    pub(super) fn word(&mut self) -> Result<Arc<str>, ParseMessage> {
         if self.rest().starts_with('\'') {
             return self.quoted().map(Into::into);
         }
@@ -173,7 +173,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    pub(super) fn quoted(&mut self) -> Result<String, Failure> {
+    pub(super) fn quoted(&mut self) -> Result<String, ParseMessage> {
         if !self.take("'") {
             return Err("expected a text in single quotes".into());
         }
@@ -192,25 +192,25 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    fn escape(&mut self) -> Result<char, Failure> {
+    fn escape(&mut self) -> Result<char, ParseMessage> {
         let simple = [("\\", '\\'), ("n", '\n'), ("r", '\r'), ("t", '\t')];
         for (code, c) in simple {
             if self.take(code) {
                 return Ok(c);
             }
         }
-        let wrong = || "expected \\\\, \\n, \\r, \\t or \\u{...}".to_owned();
+        let invalid = || "expected \\\\, \\n, \\r, \\t or \\u{...}".to_owned();
         if !self.take("u{") {
-            return Err(wrong());
+            return Err(invalid());
         }
-        let length = self.rest().find('}').ok_or_else(wrong)?;
+        let length = self.rest().find('}').ok_or_else(invalid)?;
         let code = u32::from_str_radix(&self.rest()[..length], 16).ok();
-        let c = code.and_then(char::from_u32).ok_or_else(wrong)?;
+        let c = code.and_then(char::from_u32).ok_or_else(invalid)?;
         self.at += length + 1;
         Ok(c)
     }
 
-    pub(super) fn number<T: std::str::FromStr>(&mut self) -> Result<T, Failure> {
+    pub(super) fn number<T: std::str::FromStr>(&mut self) -> Result<T, ParseMessage> {
         let start = self.at;
         self.plain().parse().map_err(|_| {
             self.at = start;
@@ -219,7 +219,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Values separated by commas, up to `close` (which is taken); or up to the end of the line.
-    pub(super) fn values(&mut self, close: Option<&str>) -> Result<Vec<Value>, Failure> {
+    pub(super) fn values(&mut self, close: Option<&str>) -> Result<Vec<Value>, ParseMessage> {
         let mut values = Vec::new();
         let ended = |cursor: &mut Self| match close {
             Some(close) => cursor.take(close),
@@ -239,7 +239,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    pub(super) fn value(&mut self) -> Result<Value, Failure> {
+    pub(super) fn value(&mut self) -> Result<Value, ParseMessage> {
         if self.rest().starts_with('\'') {
             return self.quoted().map(Value::text);
         }
@@ -262,7 +262,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// A value whose type is said by the word before it.
-    fn typed(&mut self, kind: &str, start: usize) -> Result<Value, Failure> {
+    fn typed(&mut self, kind: &str, start: usize) -> Result<Value, ParseMessage> {
         if !self.take(" ") {
             self.at = start;
             return Err("expected a value".into());
@@ -276,8 +276,8 @@ impl<'a> Cursor<'a> {
             "date" => Value::Date(self.date()? as i32),
             "time" if self.take("us ") => Value::Time(self.number()?),
             "time" => Value::Time(self.time()?),
-            "timestamp" => Value::Timestamp(self.instant()?),
-            "timestamptz" => Value::TimestampTz(self.instant()?),
+            "timestamp" => Value::Timestamp(self.timestamp()?),
+            "timestamptz" => Value::TimestampTz(self.timestamp()?),
             "interval" => {
                 let months = self.number()?;
                 let days = self.after(" mon ", Self::number)?;
@@ -299,17 +299,17 @@ impl<'a> Cursor<'a> {
     fn after<T>(
         &mut self,
         text: &str,
-        read: impl FnOnce(&mut Self) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        read: impl FnOnce(&mut Self) -> Result<T, ParseMessage>,
+    ) -> Result<T, ParseMessage> {
         match self.take(text) {
             true => read(self),
             false => Err(format!("expected `{}`", text.trim())),
         }
     }
 
-    fn bytes(&mut self) -> Result<Vec<u8>, Failure> {
-        let wrong = "expected `x` and pairs of hexadecimal digits";
-        let hex = self.peek_plain().strip_prefix('x').ok_or(wrong)?;
+    fn bytes(&mut self) -> Result<Vec<u8>, ParseMessage> {
+        let invalid = "expected `x` and pairs of hexadecimal digits";
+        let hex = self.peek_plain().strip_prefix('x').ok_or(invalid)?;
         let byte = |pair: &[u8]| {
             let pair = std::str::from_utf8(pair)
                 .ok()
@@ -318,11 +318,11 @@ impl<'a> Cursor<'a> {
         };
         let bytes: Option<Vec<u8>> = hex.as_bytes().chunks(2).map(byte).collect();
         self.at += hex.len() + 1;
-        bytes.ok_or_else(|| wrong.into())
+        bytes.ok_or_else(|| invalid.into())
     }
 
     /// A number of exactly so many digits.
-    fn digits(&mut self, count: usize) -> Result<i64, Failure> {
+    fn digits(&mut self, count: usize) -> Result<i64, ParseMessage> {
         let digits = self.rest().get(..count);
         let digits = digits.filter(|d| d.bytes().all(|b| b.is_ascii_digit()));
         let digits = digits.ok_or_else(|| format!("expected {count} digits"))?;
@@ -331,7 +331,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Days since 1970-01-01 of a date that exists.
-    fn date(&mut self) -> Result<i64, Failure> {
+    fn date(&mut self) -> Result<i64, ParseMessage> {
         let start = self.at;
         let year = self.digits(4)?;
         let month = self.after("-", |c| c.digits(2))? as u32;
@@ -345,7 +345,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Microseconds since midnight.
-    fn time(&mut self) -> Result<i64, Failure> {
+    fn time(&mut self) -> Result<i64, ParseMessage> {
         let start = self.at;
         let hour = self.digits(2)?;
         let minute = self.after(":", |c| c.digits(2))?;
@@ -368,7 +368,7 @@ impl<'a> Cursor<'a> {
         Ok(((hour * 60 + minute) * 60 + second) * 1_000_000 + micros)
     }
 
-    fn instant(&mut self) -> Result<i64, Failure> {
+    fn timestamp(&mut self) -> Result<i64, ParseMessage> {
         if self.take("us ") {
             return self.number();
         }

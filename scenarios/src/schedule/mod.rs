@@ -14,7 +14,7 @@ use rowlock_model::verdict::Bounds;
 use rowlock_model::{Dialect, Isolation};
 
 use crate::source::{FileError, Source};
-use rowlock_model::server_id::Numbered;
+use rowlock_model::server_id::ServerIdKind;
 
 /// The first line of a schedule file.
 pub const HEADER: &str = "rowlock schedule 1";
@@ -54,7 +54,7 @@ pub struct ScheduleFile {
     pub matters: Vec<usize>,
     /// Numbers in arguments and replies that stand for sessions and transactions: another server has
     /// other ones.
-    pub numbers: Vec<(Numbered, i64)>,
+    pub server_ids: Vec<(ServerIdKind, i64)>,
 }
 
 /// A process of a schedule.
@@ -83,12 +83,12 @@ impl ScheduleFile {
 
     /// The session number that events of a session label have by default: those that are open at
     /// the start are numbered in the order of the processes.
-    fn session_of(&self, actor: &str) -> Option<u8> {
+    fn default_session(&self, actor: &str) -> Option<u8> {
         let (label, number) = match actor.rsplit_once('/') {
             Some((label, number)) => (label, number.parse::<u8>().ok()?),
             None => (actor, 1),
         };
-        let process = self.process_of(label)?;
+        let process = self.process_index(label)?;
         let before: usize = self.processes[..process]
             .iter()
             .map(|p| usize::from(p.sessions))
@@ -97,16 +97,16 @@ impl ScheduleFile {
     }
 
     /// The process that a label, or the label of one of its sessions, belongs to.
-    fn process_of(&self, actor: &str) -> Option<usize> {
+    fn process_index(&self, actor: &str) -> Option<usize> {
         let find = |label: &str| self.processes.iter().position(|p| *p.label == *label);
         find(actor).or_else(|| find(actor.rsplit_once('/')?.0))
     }
 }
 
 /// The headers that list [`ScheduleFile::numbers`].
-const NUMBERS: [(&str, Numbered); 2] = [
-    ("process-ids", Numbered::Process),
-    ("transaction-ids", Numbered::Transaction),
+const ID_HEADERS: [(&str, ServerIdKind); 2] = [
+    ("process-ids", ServerIdKind::Process),
+    ("transaction-ids", ServerIdKind::Transaction),
 ];
 
 /// Words that say what an event is; a name that is one of them is quoted.

@@ -7,11 +7,13 @@ use rowlock_model::schedule::{
     Choice, Event, Granularity, Loss, ProcessId, RequestId, Schedule, SessionId, Statement,
 };
 use rowlock_model::verdict::Bounds;
-use rowlock_model::{Column, DbError, Dialect, ErrorClass, Isolation, Notice, Outcome, Reply, Row};
+use rowlock_model::{
+    Column, DbError, Dialect, ErrorClass, Isolation, Notice, Outcome, QueryResult, Row,
+};
 
-use super::literal::{Cursor, Failure};
+use super::literal::{Cursor, ParseMessage};
 use super::write::default_tag;
-use super::{HEADER, NUMBERS, ScheduleFile, ScheduleProcess, verb};
+use super::{HEADER, ID_HEADERS, ScheduleFile, ScheduleProcess, verb};
 use crate::source::{Problem, Source};
 
 /// Reads a whole file.
@@ -49,25 +51,25 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
         setup: None,
         schedule: Schedule::default(),
         matters: Vec::new(),
-        numbers: Vec::new(),
+        server_ids: Vec::new(),
     };
-    let mut given = Given::default();
+    let mut seen = SeenHeaders::default();
     loop {
         let Some(line) = lines.next() else {
             let end = source.text.len();
             return Err(Problem::new(end..end, "the file ends before `events`"));
         };
         if line.text == "events" {
-            given.check(&line)?;
+            seen.check(&line)?;
             break;
         }
-        header(&line, &mut lines, &mut file, &mut given)?;
+        header(&line, &mut lines, &mut file, &mut seen)?;
     }
     while let Some(line) = lines.next() {
         let event = event(&line, &mut lines, &file)?;
         file.schedule.events.push(event);
     }
-    if let Some(line) = given.matters
+    if let Some(line) = seen.matters
         && file
             .matters
             .iter()
@@ -91,7 +93,7 @@ impl Line<'_> {
     }
 
     /// What is wrong where a cursor stands.
-    fn failure(&self, cursor: &Cursor<'_>, message: Failure) -> Problem {
+    fn problem_at(&self, cursor: &Cursor<'_>, message: ParseMessage) -> Problem {
         let next = cursor.rest().chars().next().map_or(0, char::len_utf8);
         let end = cursor.at + cursor.peek_plain().len().max(next);
         Problem::new(self.start + cursor.at..self.start + end, message)
@@ -177,13 +179,13 @@ impl<'a> Lines<'a> {
 
 /// Which headers were seen that a file must have.
 #[derive(Default)]
-struct Given {
+struct SeenHeaders {
     database: bool,
     isolation: bool,
     matters: Option<Range<usize>>,
 }
 
-impl Given {
+impl SeenHeaders {
     fn check(&self, line: &Line<'_>) -> Result<(), Problem> {
         match (self.database, self.isolation) {
             (true, true) => Ok(()),
@@ -197,7 +199,7 @@ fn header<'a>(
     line: &Line<'a>,
     lines: &mut Lines<'a>,
     file: &mut ScheduleFile,
-    given: &mut Given,
+    seen: &mut SeenHeaders,
 ) -> Result<(), Problem> {
     let mut cursor = Cursor::new(line.text);
     let key = cursor.plain();
@@ -209,39 +211,42 @@ fn header<'a>(
         "check" => file.check = Some(text(line, &mut cursor, lines)?),
         "setup" => file.setup = Some(text(line, &mut cursor, lines)?),
         "database" => {
-            file.database = named(line, &mut cursor)?;
-            given.database = true;
+            file.database = parse_from_str(line, &mut cursor)?;
+            seen.database = true;
         }
         "isolation" => {
-            file.isolation = named(line, &mut cursor)?;
-            given.isolation = true;
+            file.isolation = parse_from_str(line, &mut cursor)?;
+            seen.isolation = true;
         }
-        "granularity" => file.granularity = named(line, &mut cursor)?,
+        "granularity" => file.granularity = parse_from_str(line, &mut cursor)?,
         "pooler" => {
-            file.pooler = parsed(line, &mut cursor, |c| {
+            file.pooler = parse_to_end(line, &mut cursor, |c| {
                 c.take(": ");
                 c.number()
             })?;
         }
-        "found-rows" => file.found_rows = named(line, &mut cursor)?,
+        "found-rows" => file.found_rows = parse_from_str(line, &mut cursor)?,
         "bounds" => {
-            file.bounds = parsed(line, &mut cursor, |c| {
+            file.bounds = parse_to_end(line, &mut cursor, |c| {
                 c.take(": ");
                 bounds(c)
             })?;
         }
         "matters" => {
-            file.matters = parsed(line, &mut cursor, matters)?;
-            given.matters = Some(line.start..line.start + line.text.len());
+            file.matters = parse_to_end(line, &mut cursor, relevant_events)?;
+            seen.matters = Some(line.start..line.start + line.text.len());
         }
-        key if let Some((_, kind)) = NUMBERS.iter().find(|(k, _)| *k == key) => {
-            let numbers = parsed(line, &mut cursor, numbers)?;
-            file.numbers.extend(numbers.into_iter().map(|n| (*kind, n)));
+        key if let Some((_, kind)) = ID_HEADERS.iter().find(|(k, _)| *k == key) => {
+            let numbers = parse_to_end(line, &mut cursor, server_ids)?;
+            file.server_ids
+                .extend(numbers.into_iter().map(|n| (*kind, n)));
         }
-        "process" => file.processes.push(parsed(line, &mut cursor, process)?),
+        "process" => file
+            .processes
+            .push(parse_to_end(line, &mut cursor, process)?),
         "connect" => {
-            let label = parsed_prefix(line, &mut cursor, |c| {
-                c.skip_blanks();
+            let label = parse_prefix(line, &mut cursor, |c| {
+                c.skip_spaces();
                 c.word()
             })?;
             let script = text(line, &mut cursor, lines)?;
@@ -261,24 +266,24 @@ fn header<'a>(
 }
 
 /// Reads with `read`, which must come to the end of the line.
-fn parsed<T>(
+fn parse_to_end<T>(
     line: &Line<'_>,
     cursor: &mut Cursor<'_>,
-    read: impl FnOnce(&mut Cursor<'_>) -> Result<T, Failure>,
+    read: impl FnOnce(&mut Cursor<'_>) -> Result<T, ParseMessage>,
 ) -> Result<T, Problem> {
-    let value = parsed_prefix(line, cursor, read)?;
+    let value = parse_prefix(line, cursor, read)?;
     if !cursor.is_at_end() {
-        return Err(line.failure(cursor, "expected the end of the line".into()));
+        return Err(line.problem_at(cursor, "expected the end of the line".into()));
     }
     Ok(value)
 }
 
-fn parsed_prefix<T>(
+fn parse_prefix<T>(
     line: &Line<'_>,
     cursor: &mut Cursor<'_>,
-    read: impl FnOnce(&mut Cursor<'_>) -> Result<T, Failure>,
+    read: impl FnOnce(&mut Cursor<'_>) -> Result<T, ParseMessage>,
 ) -> Result<T, Problem> {
-    read(cursor).map_err(|message| line.failure(cursor, message))
+    read(cursor).map_err(|message| line.problem_at(cursor, message))
 }
 
 /// `: text`, `:= 'text'`, or `:` and a block.
@@ -288,7 +293,7 @@ fn text(
     lines: &mut Lines<'_>,
 ) -> Result<Arc<str>, Problem> {
     if cursor.take(":= ") {
-        return parsed(line, cursor, |c| c.quoted().map(Into::into));
+        return parse_to_end(line, cursor, |c| c.quoted().map(Into::into));
     }
     if cursor.take(": ") {
         let rest = cursor.rest();
@@ -296,26 +301,26 @@ fn text(
             return Ok(rest.into());
         }
     } else if !cursor.take(":") {
-        return Err(line.failure(cursor, "expected `: ` and a text".into()));
+        return Err(line.problem_at(cursor, "expected `: ` and a text".into()));
     }
     let block = lines.block();
     block
         .filter(|_| cursor.is_at_end())
         .map(Into::into)
         .ok_or_else(|| {
-            line.failure(
+            line.problem_at(
                 cursor,
                 "expected a text, or lines that begin with `  | `".into(),
             )
         })
 }
 
-fn named<T: std::str::FromStr<Err: std::fmt::Display>>(
+fn parse_from_str<T: std::str::FromStr<Err: std::fmt::Display>>(
     line: &Line<'_>,
     cursor: &mut Cursor<'_>,
 ) -> Result<T, Problem> {
     if !cursor.take(": ") {
-        return Err(line.failure(cursor, "expected `: `".into()));
+        return Err(line.problem_at(cursor, "expected `: `".into()));
     }
     let parsed = cursor.rest().parse();
     parsed.map_err(|error: T::Err| {
@@ -324,7 +329,7 @@ fn named<T: std::str::FromStr<Err: std::fmt::Display>>(
     })
 }
 
-fn bounds(cursor: &mut Cursor<'_>) -> Result<Bounds, Failure> {
+fn bounds(cursor: &mut Cursor<'_>) -> Result<Bounds, ParseMessage> {
     let mut bounds = Bounds::default();
     loop {
         let at = cursor.at;
@@ -340,7 +345,7 @@ fn bounds(cursor: &mut Cursor<'_>) -> Result<Bounds, Failure> {
                 return Err(format!("`{other}` is not a bound"));
             }
         };
-        cursor.skip_blanks();
+        cursor.skip_spaces();
         *field = cursor.number()?;
         if !cursor.take(", ") {
             return Ok(bounds);
@@ -348,7 +353,7 @@ fn bounds(cursor: &mut Cursor<'_>) -> Result<Bounds, Failure> {
     }
 }
 
-fn matters(cursor: &mut Cursor<'_>) -> Result<Vec<usize>, Failure> {
+fn relevant_events(cursor: &mut Cursor<'_>) -> Result<Vec<usize>, ParseMessage> {
     let mut numbers: Vec<usize> = Vec::new();
     cursor.take(": ");
     loop {
@@ -368,7 +373,7 @@ fn matters(cursor: &mut Cursor<'_>) -> Result<Vec<usize>, Failure> {
 }
 
 /// Numbers of sessions or transactions.
-fn numbers(cursor: &mut Cursor<'_>) -> Result<Vec<i64>, Failure> {
+fn server_ids(cursor: &mut Cursor<'_>) -> Result<Vec<i64>, ParseMessage> {
     let mut numbers: Vec<i64> = Vec::new();
     cursor.take(": ");
     loop {
@@ -379,8 +384,8 @@ fn numbers(cursor: &mut Cursor<'_>) -> Result<Vec<i64>, Failure> {
     }
 }
 
-fn process(cursor: &mut Cursor<'_>) -> Result<ScheduleProcess, Failure> {
-    cursor.skip_blanks();
+fn process(cursor: &mut Cursor<'_>) -> Result<ScheduleProcess, ParseMessage> {
+    cursor.skip_spaces();
     let mut process = ScheduleProcess {
         label: cursor.word()?,
         sessions: 1,
@@ -391,7 +396,7 @@ fn process(cursor: &mut Cursor<'_>) -> Result<ScheduleProcess, Failure> {
     while cursor.take(", ") {
         let at = cursor.at;
         let key = cursor.plain();
-        cursor.skip_blanks();
+        cursor.skip_spaces();
         match key {
             "sessions" => process.sessions = cursor.number()?,
             "skew" => process.skew_micros = duration(cursor)?,
@@ -411,9 +416,9 @@ fn process(cursor: &mut Cursor<'_>) -> Result<ScheduleProcess, Failure> {
 }
 
 /// `+30s`, `-500ms`, `+12us`.
-fn duration(cursor: &mut Cursor<'_>) -> Result<i64, Failure> {
+fn duration(cursor: &mut Cursor<'_>) -> Result<i64, ParseMessage> {
     let at = cursor.at;
-    let wrong = "expected a duration as in `+30s`, `-500ms` or `+12us`";
+    let invalid = "expected a duration as in `+30s`, `-500ms` or `+12us`";
     let word = cursor.plain();
     let digits = word.get(1..).unwrap_or_default();
     let length = digits
@@ -435,7 +440,7 @@ fn duration(cursor: &mut Cursor<'_>) -> Result<i64, Failure> {
         .and_then(|n| n.checked_mul(scale?));
     micros.ok_or_else(|| {
         cursor.at = at;
-        wrong.into()
+        invalid.into()
     })
 }
 
@@ -448,7 +453,7 @@ fn event<'a>(
         return Err(line.problem("this line belongs to no event"));
     }
     let mut cursor = Cursor::new(line.text);
-    let head = parsed_prefix(line, &mut cursor, |cursor| head(cursor, file))?;
+    let head = parse_prefix(line, &mut cursor, |cursor| head(cursor, file))?;
     let mut statement = None;
     let batch = cursor.take(" script");
     if !cursor.is_at_end() {
@@ -458,7 +463,7 @@ fn event<'a>(
             batch,
         });
     } else if batch {
-        return Err(line.failure(&cursor, "expected `: ` and the script".into()));
+        return Err(line.problem_at(&cursor, "expected `: ` and the script".into()));
     }
     let mut outcome = None;
     while let Some(line) = lines.next_indented() {
@@ -467,20 +472,20 @@ fn event<'a>(
         let key = if key == "-" { "->" } else { key };
         match (key, &mut statement, &mut outcome) {
             ("args", Some(statement), None) => {
-                statement.args = parsed(&line, &mut cursor, |c| {
-                    c.skip_blanks();
+                statement.args = parse_to_end(&line, &mut cursor, |c| {
+                    c.skip_spaces();
                     c.values(None)
                 })?;
             }
             ("->", _, None) => {
                 cursor.take("> ");
-                outcome = Some(parsed(&line, &mut cursor, |c| {
+                outcome = Some(parse_to_end(&line, &mut cursor, |c| {
                     read_outcome(c, statement.as_ref())
                 })?);
             }
             (_, _, Some(outcome)) => {
                 let read = |c: &mut Cursor<'_>| detail(key, c, outcome);
-                parsed(&line, &mut cursor, read)?;
+                parse_to_end(&line, &mut cursor, read)?;
             }
             _ => return Err(line.problem("expected `args` or `->`")),
         }
@@ -501,7 +506,7 @@ struct Head {
 }
 
 /// Everything of an event's line before the statement.
-fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, Failure> {
+fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, ParseMessage> {
     if cursor.rest().starts_with(['+', '-']) {
         let choice = Choice::Advance(duration(cursor)?);
         let actor = optional_step(cursor)?;
@@ -523,10 +528,10 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, Failure> {
     let verb = cursor.plain();
     let mut backend = 0;
     if verb == verb::ROUTED {
-        cursor.skip_blanks();
+        cursor.skip_spaces();
         let number: u16 = cursor.number()?;
-        let place = number.checked_sub(1).and_then(|n| u8::try_from(n).ok());
-        backend = place.ok_or("server connections are numbered from 1 to 256")?;
+        let index = number.checked_sub(1).and_then(|n| u8::try_from(n).ok());
+        backend = index.ok_or("server connections are numbered from 1 to 256")?;
     }
     let routed = |session| Choice::Route(session, backend);
     let session: Option<&dyn Fn(SessionId) -> Choice> = match verb {
@@ -544,7 +549,7 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, Failure> {
         let step = optional_step(cursor)?;
         let number = match cursor.take(" @") {
             true => cursor.number()?,
-            false => file.session_of(&actor).ok_or_else(|| {
+            false => file.default_session(&actor).ok_or_else(|| {
                 cursor.at = 0;
                 unknown_actor(&actor, "session", "@")
             })?,
@@ -599,12 +604,12 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, Failure> {
     })
 }
 
-fn unknown_actor(actor: &str, what: &str, mark: &str) -> Failure {
+fn unknown_actor(actor: &str, what: &str, mark: &str) -> ParseMessage {
     format!("`{actor}` is not in the table of processes; say the {what} with `{mark}`")
 }
 
 /// The name that comes next, if one does and not something else.
-fn optional_step(cursor: &mut Cursor<'_>) -> Result<Option<Arc<str>>, Failure> {
+fn optional_step(cursor: &mut Cursor<'_>) -> Result<Option<Arc<str>>, ParseMessage> {
     let rest = cursor.rest();
     let follows = rest.strip_prefix(' ').is_some_and(|rest| {
         !rest.starts_with(['@', '%']) && rest != "script" && !rest.starts_with("script:")
@@ -620,11 +625,11 @@ fn process_number(
     cursor: &mut Cursor<'_>,
     actor: &str,
     file: &ScheduleFile,
-) -> Result<ProcessId, Failure> {
+) -> Result<ProcessId, ParseMessage> {
     if cursor.take(" %") {
         return cursor.number().map(ProcessId);
     }
-    let number = file.process_of(actor).and_then(|n| u8::try_from(n).ok());
+    let number = file.process_index(actor).and_then(|n| u8::try_from(n).ok());
     number.map(ProcessId).ok_or_else(|| {
         cursor.at = 0;
         unknown_actor(actor, "process", "%")
@@ -635,7 +640,7 @@ fn process_number(
 fn read_outcome(
     cursor: &mut Cursor<'_>,
     statement: Option<&Statement>,
-) -> Result<Outcome, Failure> {
+) -> Result<Outcome, ParseMessage> {
     if cursor.take_word("waits") {
         let mut blockers = Vec::new();
         if cursor.take(" for ") {
@@ -656,9 +661,9 @@ fn read_outcome(
     if cursor.take_word("error") {
         return error(cursor).map(Outcome::Failed);
     }
-    let mut reply = Reply {
+    let mut reply = QueryResult {
         tag: default_tag(statement),
-        ..Reply::default()
+        ..QueryResult::default()
     };
     if cursor.take_word("ok") {
         return Ok(Outcome::Done(reply));
@@ -686,10 +691,10 @@ fn read_outcome(
 }
 
 /// `23505 unique: message`.
-fn error(cursor: &mut Cursor<'_>) -> Result<DbError, Failure> {
-    cursor.skip_blanks();
+fn error(cursor: &mut Cursor<'_>) -> Result<DbError, ParseMessage> {
+    cursor.skip_spaces();
     let code = cursor.word()?;
-    cursor.skip_blanks();
+    cursor.skip_spaces();
     let at = cursor.at;
     let name = cursor.plain();
     let class = ErrorClass::NAMED.iter().find(|(known, _)| *known == name);
@@ -710,14 +715,14 @@ fn error(cursor: &mut Cursor<'_>) -> Result<DbError, Failure> {
 }
 
 /// A line below an outcome; the cursor is after its key.
-fn detail(key: &str, cursor: &mut Cursor<'_>, outcome: &mut Outcome) -> Result<(), Failure> {
-    cursor.skip_blanks();
+fn detail(key: &str, cursor: &mut Cursor<'_>, outcome: &mut Outcome) -> Result<(), ParseMessage> {
+    cursor.skip_spaces();
     match (key, outcome) {
         ("columns", Outcome::Done(reply)) => {
             let mut columns = Vec::new();
             while !cursor.is_at_end() {
                 let name = cursor.word()?;
-                cursor.skip_blanks();
+                cursor.skip_spaces();
                 let type_name = cursor.word()?;
                 columns.push(Column { name, type_name });
                 if !cursor.take(", ") {
@@ -730,7 +735,7 @@ fn detail(key: &str, cursor: &mut Cursor<'_>, outcome: &mut Outcome) -> Result<(
         ("tag", Outcome::Done(reply)) => reply.tag = cursor.quoted()?.into(),
         ("notice", Outcome::Done(reply)) => {
             let severity = cursor.word()?;
-            cursor.skip_blanks();
+            cursor.skip_spaces();
             let message = cursor.quoted()?.into();
             let mut notices = reply.notices.to_vec();
             notices.push(Notice { severity, message });

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::{Choice, Event, Granularity, ProcessId, SessionId, Statement};
 use rowlock_model::verdict::Bounds;
-use rowlock_model::{DbError, Outcome, Reply, Value};
+use rowlock_model::{DbError, Outcome, QueryResult, Value};
 
-use super::literal::{self, is_odd, quote, word};
-use super::{HEADER, NUMBERS, ScheduleFile, verb};
+use super::literal::{self, is_unprintable, quote, word};
+use super::{HEADER, ID_HEADERS, ScheduleFile, verb};
 
 impl fmt::Display for ScheduleFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -46,8 +46,8 @@ impl fmt::Display for ScheduleFile {
             let matters: Vec<String> = self.matters.iter().map(|n| (n + 1).to_string()).collect();
             writeln!(f, "matters: {}", matters.join(", "))?;
         }
-        for (key, kind) in NUMBERS {
-            let numbers = self.numbers.iter().filter(|(k, _)| *k == kind);
+        for (key, kind) in ID_HEADERS {
+            let numbers = self.server_ids.iter().filter(|(k, _)| *k == kind);
             let numbers: Vec<String> = numbers.map(|(_, n)| n.to_string()).collect();
             if !numbers.is_empty() {
                 writeln!(f, "{key}: {}", numbers.join(", "))?;
@@ -110,18 +110,22 @@ impl ScheduleFile {
                 line += &step(event);
                 line += &self.process(event, process);
             }
-            Choice::Resume(session) => line += &self.of_session(event, verb::RESUMES, session),
-            Choice::Continue(session) => line += &self.of_session(event, verb::CONTINUES, session),
+            Choice::Resume(session) => line += &self.session_event(event, verb::RESUMES, session),
+            Choice::Continue(session) => {
+                line += &self.session_event(event, verb::CONTINUES, session)
+            }
             Choice::Route(session, backend) => {
                 // Numbered from 1 for people.
                 let verb = format!("{} {}", verb::ROUTED, u16::from(backend) + 1);
-                line += &self.of_session(event, &verb, session);
+                line += &self.session_event(event, &verb, session);
             }
-            Choice::Deadlock(session) => line += &self.of_session(event, verb::DEADLOCK, session),
-            Choice::Expire(session) => line += &self.of_session(event, verb::TIMER, session),
-            Choice::Notice(session) => line += &self.of_session(event, verb::NOTICED, session),
-            Choice::Kill(session) => line += &self.of_session(event, verb::KILLED, session),
-            Choice::Late(session) => line += &self.of_session(event, verb::LATE, session),
+            Choice::Deadlock(session) => {
+                line += &self.session_event(event, verb::DEADLOCK, session)
+            }
+            Choice::Expire(session) => line += &self.session_event(event, verb::TIMER, session),
+            Choice::Notice(session) => line += &self.session_event(event, verb::NOTICED, session),
+            Choice::Kill(session) => line += &self.session_event(event, verb::KILLED, session),
+            Choice::Late(session) => line += &self.session_event(event, verb::LATE, session),
         }
         if let Some(statement) = &event.statement {
             if statement.batch {
@@ -143,9 +147,9 @@ impl ScheduleFile {
         word(&event.actor)
     }
 
-    fn of_session(&self, event: &Event, verb: &str, session: SessionId) -> String {
+    fn session_event(&self, event: &Event, verb: &str, session: SessionId) -> String {
         let mut line = format!("{} {verb}{}", self.actor(event), step(event));
-        if self.session_of(&event.actor) != Some(session.0) {
+        if self.default_session(&event.actor) != Some(session.0) {
             let _ = write!(line, " @{}", session.0);
         }
         line
@@ -153,7 +157,7 @@ impl ScheduleFile {
 
     /// The number of a process, if its label does not say it.
     fn process(&self, event: &Event, process: ProcessId) -> String {
-        match self.process_of(&event.actor) == Some(usize::from(process.0)) {
+        match self.process_index(&event.actor) == Some(usize::from(process.0)) {
             true => String::new(),
             false => format!(" %{}", process.0),
         }
@@ -168,8 +172,8 @@ fn step(event: &Event) -> String {
 
 /// What follows a head: `: text` on the line, a block of lines, or an escaped text.
 pub(super) fn text(text: &str) -> String {
-    let odd = |c: char| is_odd(c) && c != '\n' && c != '\t';
-    if text.contains(odd) || text.is_empty() {
+    let needs_escape = |c: char| is_unprintable(c) && c != '\n' && c != '\t';
+    if text.contains(needs_escape) || text.is_empty() {
         return format!(":= {}", quote(text));
     }
     let plain = !text.contains(['\n', '\t']) && text.trim() == text;
@@ -185,7 +189,7 @@ pub(super) fn text(text: &str) -> String {
 
 /// What follows a head, always on its line.
 fn inline(text: &str) -> String {
-    match !text.is_empty() && text.trim() == text && !text.contains(is_odd) {
+    match !text.is_empty() && text.trim() == text && !text.contains(is_unprintable) {
         true => format!(": {text}"),
         false => format!(":= {}", quote(text)),
     }
@@ -269,7 +273,7 @@ fn write_error(f: &mut fmt::Formatter<'_>, error: &DbError) -> fmt::Result {
 
 fn write_reply(
     f: &mut fmt::Formatter<'_>,
-    reply: &Reply,
+    reply: &QueryResult,
     statement: Option<&Statement>,
 ) -> fmt::Result {
     f.write_str("  -> ")?;
@@ -288,7 +292,7 @@ fn write_reply(
         if reply.affected != n as u64 {
             writeln!(f, "  affected {}", reply.affected)?;
         }
-    } else if reply.affected != 0 || counts(&reply.tag) {
+    } else if reply.affected != 0 || reports_affected_rows(&reply.tag) {
         writeln!(f, "{} affected", reply.affected)?;
     } else {
         writeln!(f, "ok")?;
@@ -304,7 +308,7 @@ fn write_reply(
 }
 
 /// Whether a tag is one of a statement that counts rows.
-pub(super) fn counts(tag: &str) -> bool {
+pub(super) fn reports_affected_rows(tag: &str) -> bool {
     matches!(tag, "INSERT" | "UPDATE" | "DELETE" | "MERGE" | "REPLACE")
 }
 

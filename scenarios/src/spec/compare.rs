@@ -8,25 +8,25 @@ pub struct Difference {
     /// What was expected there; `None`: nothing more.
     pub expected: Option<String>,
     /// What came; `None`: nothing more.
-    pub got: Option<String>,
+    pub actual: Option<String>,
 }
 
 impl Difference {
     /// The first difference of two texts, if they differ.
-    pub fn first(expected: &str, got: &str) -> Option<Difference> {
-        if expected == got {
+    pub fn first(expected: &str, actual: &str) -> Option<Difference> {
+        if expected == actual {
             return None;
         }
-        let (mut a, mut b) = (expected.split('\n'), got.split('\n'));
+        let (mut a, mut b) = (expected.split('\n'), actual.split('\n'));
         let mut line = 0;
         loop {
             line += 1;
-            let (expected, got) = (a.next(), b.next());
-            if expected != got || expected.is_none() {
+            let (expected, actual) = (a.next(), b.next());
+            if expected != actual || expected.is_none() {
                 return Some(Difference {
                     line,
                     expected: expected.map(str::to_owned),
-                    got: got.map(str::to_owned),
+                    actual: actual.map(str::to_owned),
                 });
             }
         }
@@ -34,7 +34,7 @@ impl Difference {
 }
 
 /// The output of each permutation in a whole output, and what stands before the first.
-pub fn permutations_of(output: &str) -> (&str, Vec<&str>) {
+pub fn split_permutations(output: &str) -> (&str, Vec<&str>) {
     let start = "\nstarting permutation:";
     let mut starts: Vec<usize> = output.match_indices(start).map(|(at, _)| at).collect();
     let head = &output[..starts.first().copied().unwrap_or(output.len())];
@@ -55,11 +55,13 @@ impl Expected {
     /// if it is equal. The permutations of one run are all compared with the same alternative.
     pub fn compare(&self, head: &str, runs: &[(usize, &str)]) -> Vec<Option<Difference>> {
         let against = |output: &String| -> Vec<Option<Difference>> {
-            let (expected_head, parts) = permutations_of(output);
+            let (expected_head, parts) = split_permutations(output);
             let differs = Difference::first(expected_head, head);
-            let compare = |(number, got): &(usize, &str)| {
+            let compare = |(number, actual): &(usize, &str)| {
                 let expected = parts.get(number - 1).copied().unwrap_or("");
-                differs.clone().or_else(|| Difference::first(expected, got))
+                differs
+                    .clone()
+                    .or_else(|| Difference::first(expected, actual))
             };
             runs.iter().map(compare).collect()
         };

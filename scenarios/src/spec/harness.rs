@@ -2,14 +2,14 @@
 
 use rowlock_model::Notice;
 
-use crate::harness::StageError;
+use crate::harness::HarnessError;
 
 /// A connection: 0 is for set-up and tear-down, the sessions of the file follow in their order.
-pub type Seat = usize;
+pub type ConnectionIndex = usize;
 
 /// How a query stands when waiting for it ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rest {
+pub enum QueryStatus {
     /// It is answered.
     Finished,
     /// Another session under test blocks it.
@@ -29,7 +29,7 @@ pub struct Table {
 
 /// An error as the tester prints it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct ErrorReport {
     /// `ERROR`, `FATAL`.
     pub severity: String,
     /// The message.
@@ -44,7 +44,7 @@ pub struct Results {
     /// The rows of each statement that returned any columns.
     pub tables: Vec<Table>,
     /// The error that ended it.
-    pub error: Option<Refusal>,
+    pub error: Option<ErrorReport>,
 }
 
 /// A `NOTIFY` that reached a session.
@@ -55,28 +55,28 @@ pub struct Notification {
     /// The payload; may be empty.
     pub payload: String,
     /// The connection that sent it; `Err` with its process id if it is none of ours.
-    pub from: Result<Seat, i64>,
+    pub from: Result<ConnectionIndex, i64>,
 }
 
 /// A server with a connection for set-up and one for each session, all kept for every permutation
 /// of a file.
-pub trait Bench {
+pub trait SpecHarness {
     /// Starts with an empty database, and connects. `names` are the application names, one a seat.
     ///
     /// # Errors
     /// The server cannot be reached or used.
-    fn open(&mut self, names: &[String]) -> Result<(), StageError>;
+    fn open(&mut self, names: &[String]) -> Result<(), HarnessError>;
 
     /// A text that will be sent later, told before anything is sent: a simulated server keeps what
     /// only some texts can see.
-    fn announce(&mut self, sql: &str) {
+    fn declare_sql(&mut self, sql: &str) {
         let _ = sql;
     }
 
     /// A permutation begins, with the connections and the database as they are. `more`: it is not the
     /// last. A server that can tell that it has been here before may answer what it is sent from
     /// memory, as long as it is sent the same as then.
-    fn begin(&mut self, more: bool) {
+    fn begin_permutation(&mut self, more: bool) {
         let _ = more;
     }
 
@@ -84,7 +84,7 @@ pub trait Bench {
     ///
     /// # Errors
     /// The connection is busy, or the server is lost.
-    fn send(&mut self, seat: Seat, sql: &str) -> Result<(), StageError>;
+    fn send(&mut self, connection: ConnectionIndex, sql: &str) -> Result<(), HarnessError>;
 
     /// Waits for the answer to what was sent. With `patient`, time passes until it is there: server
     /// timers (deadlock check, timeouts) go off. Without, the wait also ends when the server says
@@ -92,17 +92,21 @@ pub trait Bench {
     ///
     /// # Errors
     /// The server is lost.
-    fn wait(&mut self, seat: Seat, patient: bool) -> Result<Rest, StageError>;
+    fn wait(
+        &mut self,
+        connection: ConnectionIndex,
+        until_done: bool,
+    ) -> Result<QueryStatus, HarnessError>;
 
     /// The answer, once it is there. May be asked for once.
     ///
     /// # Errors
     /// There is no answer.
-    fn results(&mut self, seat: Seat) -> Result<Results, StageError>;
+    fn results(&mut self, connection: ConnectionIndex) -> Result<Results, HarnessError>;
 
     /// Notices that the connection has received since the last call.
-    fn notices(&mut self, seat: Seat) -> Vec<Notice>;
+    fn notices(&mut self, connection: ConnectionIndex) -> Vec<Notice>;
 
     /// Notifications that the connection has received since the last call.
-    fn notifications(&mut self, seat: Seat) -> Vec<Notification>;
+    fn notifications(&mut self, connection: ConnectionIndex) -> Vec<Notification>;
 }

@@ -11,9 +11,11 @@ mod parse;
 mod table;
 mod tester;
 
-pub use compare::{Difference, Expected, permutations_of};
-pub use harness::{Bench, Notification, Refusal, Rest, Results, Seat, Table};
-pub use tester::{Ending, Run, SpecError, run};
+pub use compare::{Difference, Expected, split_permutations};
+pub use harness::{
+    ConnectionIndex, ErrorReport, Notification, QueryStatus, Results, SpecHarness, Table,
+};
+pub use tester::{PermutationResult, PermutationStatus, SpecError, run};
 
 use std::ops::Range;
 
@@ -110,12 +112,12 @@ impl Spec {
     ///
     /// # Errors
     /// The first thing that is wrong, with its place.
-    pub(crate) fn as_written(source: &Source) -> Result<Spec, FileError> {
-        parse::written(source)
+    pub(crate) fn parse_unexpanded(source: &Source) -> Result<Spec, FileError> {
+        parse::parse_unexpanded(source)
     }
 
     /// Every text that is sent, set-ups and teardowns included.
-    pub fn texts(&self) -> Vec<&str> {
+    pub fn sql_texts(&self) -> Vec<&str> {
         let mut texts: Vec<&Text> = Vec::new();
         texts.extend(&self.setups);
         texts.extend(&self.teardown);
@@ -141,9 +143,9 @@ impl Spec {
     }
 
     /// What the tester prints before the first permutation, warnings included.
-    pub fn head(&self) -> String {
+    pub fn header(&self) -> String {
         let mut head = String::new();
-        for step in self.unused() {
+        for step in self.unused_steps() {
             head.push_str(&format!("unused step name: {step}\n"));
         }
         head.push_str(&format!(
@@ -154,7 +156,7 @@ impl Spec {
     }
 
     /// Steps that no permutation of the file uses, as the tester warns of them: by name.
-    pub fn unused(&self) -> Vec<&str> {
+    pub fn unused_steps(&self) -> Vec<&str> {
         let entries = || self.permutations.iter().flat_map(|p| &p.entries);
         let mut unused: Vec<&str> = self
             .steps()

@@ -20,11 +20,11 @@ enum Token {
     Name(String),
     Block(Text),
     Number(u32),
-    Sign(char),
+    Punctuation(char),
     End,
 }
 
-type Found = (Token, Range<usize>);
+type SpannedToken = (Token, Range<usize>);
 
 fn is_name_start(byte: u8) -> bool {
     byte.is_ascii_alphabetic() || byte == b'_' || byte >= 0x80
@@ -41,7 +41,7 @@ struct Lexer<'a> {
 }
 
 impl Lexer<'_> {
-    fn skip_blanks(&mut self) {
+    fn skip_whitespace(&mut self) {
         let bytes = self.text.as_bytes();
         while let Some(byte) = bytes.get(self.at) {
             match byte {
@@ -55,8 +55,8 @@ impl Lexer<'_> {
         }
     }
 
-    fn next(&mut self) -> Result<Found, Problem> {
-        self.skip_blanks();
+    fn next(&mut self) -> Result<SpannedToken, Problem> {
+        self.skip_whitespace();
         let start = self.at;
         let rest = &self.text[start..];
         let Some(&first) = rest.as_bytes().first() else {
@@ -84,7 +84,7 @@ impl Lexer<'_> {
             }
             b'(' | b')' | b',' | b'*' => {
                 self.at += 1;
-                Token::Sign(char::from(first))
+                Token::Punctuation(char::from(first))
             }
             _ => {
                 let length = rest.chars().next().map_or(1, char::len_utf8);
@@ -109,10 +109,10 @@ impl Lexer<'_> {
         };
         self.at += length + 2;
         // Line ends are kept: they are part of what is echoed.
-        let blank = |c: char| matches!(c, ' ' | '\t' | '\r' | '\u{c}');
-        let inside = rest[..length].trim_start_matches(blank);
+        let is_space = |c: char| matches!(c, ' ' | '\t' | '\r' | '\u{c}');
+        let inside = rest[..length].trim_start_matches(is_space);
         Ok(Token::Block(Text {
-            text: inside.trim_end_matches(blank).into(),
+            text: inside.trim_end_matches(is_space).into(),
             span: start..self.at,
             verbatim: Some(start + 1 + length - inside.len()),
         }))
@@ -149,12 +149,12 @@ impl Lexer<'_> {
 }
 
 /// An entry of a permutation as written: names, not yet looked up.
-struct Written {
+struct UnresolvedEntry {
     name: (String, Range<usize>),
-    markers: Vec<(WrittenMarker, Range<usize>)>,
+    markers: Vec<(UnresolvedMarker, Range<usize>)>,
 }
 
-enum WrittenMarker {
+enum UnresolvedMarker {
     Once,
     Step(String),
     Notices(String, u32),
@@ -177,7 +177,7 @@ impl Parser<'_> {
         Err(Problem::new(self.span.clone(), format!("expected {what}")))
     }
 
-    fn takes(&mut self, keyword: &'static str) -> Result<bool, Problem> {
+    fn eat_keyword(&mut self, keyword: &'static str) -> Result<bool, Problem> {
         let found = self.token == Token::Keyword(keyword);
         if found {
             self.advance()?;
@@ -208,12 +208,12 @@ impl Parser<'_> {
 
     fn session(&mut self) -> Result<SpecSession, Problem> {
         let (name, span) = self.name("the name of a session")?;
-        let setup = match self.takes("setup")? {
+        let setup = match self.eat_keyword("setup")? {
             true => Some(self.sql()?),
             false => None,
         };
         let mut steps = Vec::new();
-        while self.takes("step")? {
+        while self.eat_keyword("step")? {
             let (name, span) = self.name("the name of a step")?;
             let sql = self.sql()?;
             steps.push(Step { name, span, sql });
@@ -221,7 +221,7 @@ impl Parser<'_> {
         if steps.is_empty() {
             return Err(Problem::new(span, "a session needs a step"));
         }
-        let teardown = match self.takes("teardown")? {
+        let teardown = match self.eat_keyword("teardown")? {
             true => Some(self.sql()?),
             false => None,
         };
@@ -234,26 +234,26 @@ impl Parser<'_> {
         })
     }
 
-    fn permutation(&mut self) -> Result<Vec<Written>, Problem> {
+    fn permutation(&mut self) -> Result<Vec<UnresolvedEntry>, Problem> {
         let mut entries = Vec::new();
         while matches!(self.token, Token::Name(_)) {
             let name = self.name("the name of a step")?;
             let mut markers = Vec::new();
-            if self.token == Token::Sign('(') {
+            if self.token == Token::Punctuation('(') {
                 loop {
                     // The bracket or the comma.
                     self.advance()?;
                     markers.push(self.marker()?);
-                    if self.token != Token::Sign(',') {
+                    if self.token != Token::Punctuation(',') {
                         break;
                     }
                 }
-                if self.token != Token::Sign(')') {
+                if self.token != Token::Punctuation(')') {
                     return self.expected("`,` or `)`");
                 }
                 self.advance()?;
             }
-            entries.push(Written { name, markers });
+            entries.push(UnresolvedEntry { name, markers });
         }
         match entries.is_empty() {
             true => self.expected("the name of a step"),
@@ -261,20 +261,20 @@ impl Parser<'_> {
         }
     }
 
-    fn marker(&mut self) -> Result<(WrittenMarker, Range<usize>), Problem> {
-        if self.token == Token::Sign('*') {
+    fn marker(&mut self) -> Result<(UnresolvedMarker, Range<usize>), Problem> {
+        if self.token == Token::Punctuation('*') {
             let span = self.span.clone();
             self.advance()?;
-            return Ok((WrittenMarker::Once, span));
+            return Ok((UnresolvedMarker::Once, span));
         }
         let (name, span) = self.name("`*` or the name of a step")?;
-        if !self.takes("notices")? {
-            return Ok((WrittenMarker::Step(name), span));
+        if !self.eat_keyword("notices")? {
+            return Ok((UnresolvedMarker::Step(name), span));
         }
         match self.token {
             Token::Number(count) => {
                 self.advance()?;
-                Ok((WrittenMarker::Notices(name, count), span))
+                Ok((UnresolvedMarker::Notices(name, count), span))
             }
             _ => self.expected("a number of notices"),
         }
@@ -283,7 +283,7 @@ impl Parser<'_> {
 
 /// Reads a file; without permutations it means every interleaving.
 pub(super) fn parse(source: &Source) -> Result<Spec, FileError> {
-    let mut spec = written(source)?;
+    let mut spec = parse_unexpanded(source)?;
     if !spec.is_explicit {
         spec.permutations = all_permutations(&spec.sessions);
     }
@@ -291,7 +291,7 @@ pub(super) fn parse(source: &Source) -> Result<Spec, FileError> {
 }
 
 /// Reads a file; only the permutations that stand in it.
-pub(super) fn written(source: &Source) -> Result<Spec, FileError> {
+pub(super) fn parse_unexpanded(source: &Source) -> Result<Spec, FileError> {
     read(&source.text).map_err(|problem| FileError::new(source.clone(), vec![problem]))
 }
 
@@ -303,15 +303,15 @@ fn read(text: &str) -> Result<Spec, Problem> {
     };
     parser.advance()?;
     let mut setups = Vec::new();
-    while parser.takes("setup")? {
+    while parser.eat_keyword("setup")? {
         setups.push(parser.sql()?);
     }
-    let teardown = match parser.takes("teardown")? {
+    let teardown = match parser.eat_keyword("teardown")? {
         true => Some(parser.sql()?),
         false => None,
     };
     let mut sessions = Vec::new();
-    while parser.takes("session")? {
+    while parser.eat_keyword("session")? {
         sessions.push(parser.session()?);
     }
     if sessions.is_empty() {
@@ -324,10 +324,10 @@ fn read(text: &str) -> Result<Spec, Problem> {
         permutations: Vec::new(),
         is_explicit: false,
     };
-    unique_names(&spec)?;
-    while parser.takes("permutation")? {
-        let written = parser.permutation()?;
-        spec.permutations.push(resolve(&spec, written)?);
+    check_unique_names(&spec)?;
+    while parser.eat_keyword("permutation")? {
+        let unresolved = parser.permutation()?;
+        spec.permutations.push(resolve(&spec, unresolved)?);
         spec.is_explicit = true;
     }
     if parser.token != Token::End {
@@ -336,7 +336,7 @@ fn read(text: &str) -> Result<Spec, Problem> {
     Ok(spec)
 }
 
-fn unique_names(spec: &Spec) -> Result<(), Problem> {
+fn check_unique_names(spec: &Spec) -> Result<(), Problem> {
     let steps: Vec<&Step> = spec.steps().map(|(_, step)| step).collect();
     for (i, step) in steps.iter().enumerate() {
         if steps[..i].iter().any(|before| before.name == step.name) {
@@ -349,7 +349,7 @@ fn unique_names(spec: &Spec) -> Result<(), Problem> {
     Ok(())
 }
 
-fn resolve(spec: &Spec, written: Vec<Written>) -> Result<Permutation, Problem> {
+fn resolve(spec: &Spec, unresolved: Vec<UnresolvedEntry>) -> Result<Permutation, Problem> {
     let find = |name: &str, span: &Range<usize>| {
         let found = spec.steps().find(|(_, step)| step.name == name);
         found.map(|(id, _)| id).ok_or_else(|| {
@@ -360,7 +360,7 @@ fn resolve(spec: &Spec, written: Vec<Written>) -> Result<Permutation, Problem> {
         })
     };
     let mut entries = Vec::new();
-    for entry in &written {
+    for entry in &unresolved {
         let step = find(&entry.name.0, &entry.name.1)?;
         let mut markers = Vec::new();
         for (marker, span) in &entry.markers {
@@ -372,7 +372,7 @@ fn resolve(spec: &Spec, written: Vec<Written>) -> Result<Permutation, Problem> {
                         format!("`{name}` is a step of the same session"),
                     ));
                 }
-                if !written.iter().any(|entry| entry.name.0 == name) {
+                if !unresolved.iter().any(|entry| entry.name.0 == name) {
                     return Err(Problem::new(
                         span.clone(),
                         format!("`{name}` is not in this permutation"),
@@ -381,9 +381,9 @@ fn resolve(spec: &Spec, written: Vec<Written>) -> Result<Permutation, Problem> {
                 Ok(other)
             };
             markers.push(match marker {
-                WrittenMarker::Once => Marker::Once,
-                WrittenMarker::Step(name) => Marker::Step(other(name)?),
-                WrittenMarker::Notices(name, count) => Marker::Notices(other(name)?, *count),
+                UnresolvedMarker::Once => Marker::Once,
+                UnresolvedMarker::Step(name) => Marker::Step(other(name)?),
+                UnresolvedMarker::Notices(name, count) => Marker::Notices(other(name)?, *count),
             });
         }
         entries.push(Entry { step, markers });

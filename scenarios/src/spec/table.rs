@@ -38,12 +38,12 @@ pub(super) fn print(table: &Table, out: &mut String) {
             if column > 0 {
                 out.push('|');
             }
-            let blanks = " ".repeat(widths[column].saturating_sub(text.len()));
+            let padding = " ".repeat(widths[column].saturating_sub(text.len()));
             if left[column] {
                 out.push_str(text);
-                out.push_str(&blanks);
+                out.push_str(&padding);
             } else {
-                out.push_str(&blanks);
+                out.push_str(&padding);
                 out.push_str(text);
             }
         }
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_stand_right_and_text_stands_left() {
+    fn numbers_align_right_and_text_aligns_left() {
         let rows: &[&[Option<&str>]] = &[&[Some("1"), Some("w1")], &[Some("10"), Some("new")]];
         assert_eq!(
             printed(&["id", "st"], rows),
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn nulls_count_for_neither() {
+    fn nulls_do_not_affect_alignment() {
         assert_eq!(printed(&["max"], &[&[None]]), "max\n---\n   \n(1 row)\n\n");
         assert_eq!(
             printed(&["x"], &[&[Some("-1")], &[Some("")]]),

@@ -4,13 +4,13 @@
 //! wait. A session that is busy when its next step comes is waited for, and only then, and at the
 //! end, does time pass.
 
-use super::harness::{Bench, Refusal, Rest, Results};
+use super::harness::{ErrorReport, QueryStatus, Results, SpecHarness};
 use super::{Entry, Marker, Permutation, Spec, StepId, table};
-use crate::harness::StageError;
+use crate::harness::HarnessError;
 
 /// How a permutation ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum PermutationStatus {
     /// To its end.
     Complete,
     /// The simulator does not model something in it. Nothing of its output may be compared.
@@ -21,13 +21,13 @@ pub enum Ending {
 
 /// What running one permutation gave.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Run {
+pub struct PermutationResult {
     /// Its number in the file, from 1.
     pub number: usize,
     /// What the tester prints for it, from the empty line before it on.
     pub output: String,
     /// How it ended.
-    pub ending: Ending,
+    pub status: PermutationStatus,
 }
 
 /// Why a file could not be run to its end.
@@ -35,7 +35,7 @@ pub struct Run {
 pub enum SpecError {
     /// The server.
     #[error(transparent)]
-    Stage(#[from] StageError),
+    Harness(#[from] HarnessError),
     /// A set-up was refused.
     #[error("setup failed: {0}")]
     Setup(String),
@@ -52,9 +52,9 @@ pub enum SpecError {
 pub fn run(
     spec: &Spec,
     name: &str,
-    bench: &mut dyn Bench,
-    wanted: impl Fn(usize) -> bool,
-    mut each: impl FnMut(Run),
+    harness: &mut dyn SpecHarness,
+    is_selected: impl Fn(usize) -> bool,
+    mut on_result: impl FnMut(PermutationResult),
 ) -> Result<(), SpecError> {
     let mut names = vec![format!("isolation/{name}/control connection")];
     names.extend(
@@ -62,31 +62,33 @@ pub fn run(
             .iter()
             .map(|session| format!("isolation/{name}/{}", session.name)),
     );
-    let last = (1..=spec.permutations.len()).rev().find(|n| wanted(*n));
+    let last = (1..=spec.permutations.len())
+        .rev()
+        .find(|n| is_selected(*n));
     let mut is_open = false;
     for (i, permutation) in spec.permutations.iter().enumerate() {
-        if !wanted(i + 1) {
+        if !is_selected(i + 1) {
             continue;
         }
         if !is_open {
-            bench.open(&names)?;
-            for sql in spec.texts() {
-                bench.announce(sql);
+            harness.open(&names)?;
+            for sql in spec.sql_texts() {
+                harness.declare_sql(sql);
             }
         }
-        bench.begin(Some(i + 1) != last);
-        let mut tester = Tester::new(spec, bench, permutation);
-        let ending = match tester.run() {
-            Ok(()) => Ending::Complete,
-            Err(Stop::Unsupported(what)) => Ending::Unsupported(what),
-            Err(Stop::Stuck(why)) => Ending::Stuck(why),
+        harness.begin_permutation(Some(i + 1) != last);
+        let mut tester = Tester::new(spec, harness, permutation);
+        let status = match tester.run() {
+            Ok(()) => PermutationStatus::Complete,
+            Err(Stop::Unsupported(feature)) => PermutationStatus::Unsupported(feature),
+            Err(Stop::Stuck(reason)) => PermutationStatus::Stuck(reason),
             Err(Stop::Error(error)) => return Err(error),
         };
-        is_open = ending == Ending::Complete;
-        each(Run {
+        is_open = status == PermutationStatus::Complete;
+        on_result(PermutationResult {
             number: i + 1,
             output: tester.out,
-            ending,
+            status,
         });
     }
     Ok(())
@@ -100,30 +102,30 @@ enum Stop {
 }
 
 /// After so many looks at a step in vain, what it waits for is taken not to come.
-const MOST_ROUNDS: u32 = 10_000;
+const MAX_POLL_ROUNDS: u32 = 10_000;
 
-impl From<StageError> for Stop {
-    fn from(error: StageError) -> Stop {
+impl From<HarnessError> for Stop {
+    fn from(error: HarnessError) -> Stop {
         Stop::Error(error.into())
     }
 }
 
 /// A step that was launched.
 #[derive(Clone, Debug)]
-struct Launched {
+struct ActiveStep {
     /// Its place in the permutation.
-    at: usize,
+    index: usize,
     /// For each marker that counts notices, the number that must be reached.
     targets: Vec<u32>,
 }
 
 struct Tester<'a> {
     spec: &'a Spec,
-    bench: &'a mut dyn Bench,
+    harness: &'a mut dyn SpecHarness,
     permutation: &'a Permutation,
     out: String,
     /// The step that each session is busy with, by its place in the permutation.
-    active: Vec<Option<Launched>>,
+    active: Vec<Option<ActiveStep>>,
     /// Notices that came from each session.
     notices: Vec<u32>,
     /// Steps that were reported as waiting, in that order, by their place in the permutation.
@@ -131,10 +133,14 @@ struct Tester<'a> {
 }
 
 impl<'a> Tester<'a> {
-    fn new(spec: &'a Spec, bench: &'a mut dyn Bench, permutation: &'a Permutation) -> Tester<'a> {
+    fn new(
+        spec: &'a Spec,
+        harness: &'a mut dyn SpecHarness,
+        permutation: &'a Permutation,
+    ) -> Tester<'a> {
         Tester {
             spec,
-            bench,
+            harness,
             permutation,
             out: String::new(),
             active: vec![None; spec.sessions.len()],
@@ -151,21 +157,21 @@ impl<'a> Tester<'a> {
         }
         self.out.push('\n');
         for sql in &self.spec.setups {
-            self.prepare(0, &sql.text)?;
+            self.run_setup(0, &sql.text)?;
         }
         for (i, session) in self.spec.sessions.iter().enumerate() {
             if let Some(sql) = &session.setup {
-                self.prepare(i + 1, &sql.text)?;
+                self.run_setup(i + 1, &sql.text)?;
             }
         }
         self.steps()?;
         for (i, session) in self.spec.sessions.iter().enumerate() {
             if let Some(sql) = &session.teardown {
-                self.clean_up(i + 1, &sql.text)?;
+                self.run_teardown(i + 1, &sql.text)?;
             }
         }
         if let Some(sql) = &self.spec.teardown {
-            self.clean_up(0, &sql.text)?;
+            self.run_teardown(0, &sql.text)?;
         }
         Ok(())
     }
@@ -181,13 +187,13 @@ impl<'a> Tester<'a> {
                     printed = self.out.len();
                     0
                 };
-                if rounds > MOST_ROUNDS {
+                if rounds > MAX_POLL_ROUNDS {
                     return Err(Stop::Stuck(
                         "a step waits for notices that do not come".to_owned(),
                     ));
                 }
-                if !self.poll(older.at, true, true)? {
-                    self.waiting.retain(|other| *other != older.at);
+                if !self.poll(older.index, true, true)? {
+                    self.waiting.retain(|other| *other != older.index);
                 }
                 self.poll_all(false)?;
             }
@@ -214,25 +220,25 @@ impl<'a> Tester<'a> {
     fn launch(&mut self, at: usize) -> Result<(), Stop> {
         let entry = self.entry(at);
         let session = entry.step.session;
-        self.bench
+        self.harness
             .send(session + 1, &self.spec.step(entry.step).sql.text)?;
         let targets = entry.markers.iter().filter_map(|marker| match marker {
             Marker::Notices(step, count) => Some(self.notices[step.session] + count),
             _ => None,
         });
         let targets = targets.collect();
-        self.active[session] = Some(Launched { at, targets });
+        self.active[session] = Some(ActiveStep { index: at, targets });
         Ok(())
     }
 
     /// Looks at every step that waits; returns when none of them is held back any more by
     /// something that this round has changed.
-    fn poll_all(&mut self, patient: bool) -> Result<(), Stop> {
+    fn poll_all(&mut self, until_done: bool) -> Result<(), Stop> {
         loop {
             let mut progress = false;
             let before: u32 = self.notices.iter().sum();
             for at in self.waiting.clone() {
-                if !self.poll(at, true, patient)? {
+                if !self.poll(at, true, until_done)? {
                     self.waiting.retain(|other| *other != at);
                     progress = true;
                 }
@@ -249,43 +255,43 @@ impl<'a> Tester<'a> {
     }
 
     /// Looks at a launched step and reports what there is to report. Whether it still waits.
-    fn poll(&mut self, at: usize, again: bool, patient: bool) -> Result<bool, Stop> {
+    fn poll(&mut self, at: usize, is_retry: bool, until_done: bool) -> Result<bool, Stop> {
         let entry = self.entry(at);
         let session = entry.step.session;
         let step = self.spec.step(entry.step);
         let report_waiting = |out: &mut String| {
-            if !again {
+            if !is_retry {
                 out.push_str(&format!(
                     "step {}: {} <waiting ...>\n",
                     step.name, step.sql.text
                 ));
             }
         };
-        if !again && entry.markers.contains(&Marker::Once) {
+        if !is_retry && entry.markers.contains(&Marker::Once) {
             report_waiting(&mut self.out);
             return Ok(true);
         }
-        let rest = self.bench.wait(session + 1, patient)?;
+        let status = self.harness.wait(session + 1, until_done)?;
         self.take_notices(session);
-        match rest {
-            Rest::Finished => {}
-            Rest::Blocked => {
+        match status {
+            QueryStatus::Finished => {}
+            QueryStatus::Blocked => {
                 report_waiting(&mut self.out);
                 return Ok(true);
             }
-            Rest::Stuck(why) => {
-                return Err(Stop::Stuck(format!("step {} {why}", step.name)));
+            QueryStatus::Stuck(reason) => {
+                return Err(Stop::Stuck(format!("step {} {reason}", step.name)));
             }
         }
-        if self.is_held_back(at) {
+        if self.has_unsatisfied_marker(at) {
             report_waiting(&mut self.out);
             return Ok(true);
         }
-        self.out.push_str(&match again {
+        self.out.push_str(&match is_retry {
             false => format!("step {}: {}\n", step.name, step.sql.text),
             true => format!("step {}: <... completed>\n", step.name),
         });
-        let results = self.bench.results(session + 1)?;
+        let results = self.harness.results(session + 1)?;
         self.print(&results)?;
         self.take_notifications(session);
         self.active[session] = None;
@@ -293,7 +299,7 @@ impl<'a> Tester<'a> {
     }
 
     /// Whether a marker of a step is unmet.
-    fn is_held_back(&self, at: usize) -> bool {
+    fn has_unsatisfied_marker(&self, at: usize) -> bool {
         let entry = self.entry(at);
         let launched = self.active[entry.step.session].as_ref();
         let mut targets = launched.map_or(&[][..], |l| &l.targets).iter();
@@ -308,11 +314,11 @@ impl<'a> Tester<'a> {
 
     fn is_active(&self, step: StepId) -> bool {
         let active = self.active[step.session].as_ref();
-        active.is_some_and(|active| self.entry(active.at).step == step)
+        active.is_some_and(|active| self.entry(active.index).step == step)
     }
 
     fn take_notices(&mut self, session: usize) {
-        for notice in self.bench.notices(session + 1) {
+        for notice in self.harness.notices(session + 1) {
             self.notices[session] += 1;
             self.out.push_str(&format!(
                 "{}: {}:  {}\n",
@@ -322,10 +328,10 @@ impl<'a> Tester<'a> {
     }
 
     fn take_notifications(&mut self, session: usize) {
-        for notification in self.bench.notifications(session + 1) {
+        for notification in self.harness.notifications(session + 1) {
             let from = match notification.from {
                 Ok(0) => "control connection".to_owned(),
-                Ok(seat) => self.spec.sessions[seat - 1].name.clone(),
+                Ok(connection) => self.spec.sessions[connection - 1].name.clone(),
                 Err(pid) => format!("PID {pid}"),
             };
             self.out.push_str(&format!(
@@ -350,29 +356,31 @@ impl<'a> Tester<'a> {
     }
 
     /// Sends a text and waits for its end.
-    fn run_to_end(&mut self, seat: usize, sql: &str) -> Result<Results, Stop> {
-        self.bench.send(seat, sql)?;
-        let rest = self.bench.wait(seat, true)?;
-        match seat {
+    fn run_to_end(&mut self, connection: usize, sql: &str) -> Result<Results, Stop> {
+        self.harness.send(connection, sql)?;
+        let status = self.harness.wait(connection, true)?;
+        match connection {
             // Those of the control connection are not printed.
-            0 => drop(self.bench.notices(0)),
-            _ => self.take_notices(seat - 1),
+            0 => drop(self.harness.notices(0)),
+            _ => self.take_notices(connection - 1),
         }
-        match rest {
-            Rest::Finished => Ok(self.bench.results(seat)?),
-            Rest::Blocked => Err(Stop::Stuck("a set-up or tear-down is blocked".to_owned())),
-            Rest::Stuck(why) => Err(Stop::Stuck(format!("a set-up or tear-down {why}"))),
+        match status {
+            QueryStatus::Finished => Ok(self.harness.results(connection)?),
+            QueryStatus::Blocked => Err(Stop::Stuck("a set-up or tear-down is blocked".to_owned())),
+            QueryStatus::Stuck(reason) => {
+                Err(Stop::Stuck(format!("a set-up or tear-down {reason}")))
+            }
         }
     }
 
-    fn prepare(&mut self, seat: usize, sql: &str) -> Result<(), Stop> {
-        let mut results = self.run_to_end(seat, sql)?;
+    fn run_setup(&mut self, connection: usize, sql: &str) -> Result<(), Stop> {
+        let mut results = self.run_to_end(connection, sql)?;
         let error = results.error.take();
         self.print(&results)?;
         match error {
             None => Ok(()),
             Some(error) if error.is_unsupported => Err(Stop::Unsupported(error.message)),
-            Some(Refusal {
+            Some(ErrorReport {
                 severity, message, ..
             }) => Err(Stop::Error(SpecError::Setup(format!(
                 "{severity}:  {message}"
@@ -381,8 +389,8 @@ impl<'a> Tester<'a> {
     }
 
     /// A tear-down that is refused is only told of, on the other channel.
-    fn clean_up(&mut self, seat: usize, sql: &str) -> Result<(), Stop> {
-        let mut results = self.run_to_end(seat, sql)?;
+    fn run_teardown(&mut self, connection: usize, sql: &str) -> Result<(), Stop> {
+        let mut results = self.run_to_end(connection, sql)?;
         if results.error.as_ref().is_some_and(|e| !e.is_unsupported) {
             results.error = None;
         }

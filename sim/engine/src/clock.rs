@@ -15,12 +15,12 @@ thread_local! {
 
 /// What happens now would go otherwise at another time.
 #[inline]
-pub fn see() {
+pub fn mark_observed() {
     SEEN.set(true);
 }
 
 /// Whether somebody has called [`see`] since this was last asked.
 #[inline]
-pub fn was_seen() -> bool {
+pub fn take_observed() -> bool {
     SEEN.replace(false)
 }

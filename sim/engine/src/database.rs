@@ -8,9 +8,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use rowlock_model::schedule::{Granularity, SessionId};
-use rowlock_model::{Batch, DbError, Dialect, Isolation, Reply, Row, Value};
+use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
 
-use crate::trace::{Chance, Tracer};
+use crate::trace::{Tracer, VolatileInputs};
 use crate::uncommitted;
 pub use crate::world::Renaming;
 
@@ -33,20 +33,20 @@ pub enum Request {
 
 /// The answer to a [`Request`], of the matching kind.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Answer {
+pub enum Response {
     /// To [`Request::Exec`].
-    Exec(Result<Reply, DbError>),
+    Exec(Result<QueryResult, DbError>),
     /// To [`Request::Batch`]; `Err` only when the connection is gone.
-    Batch(Result<Batch, DbError>),
+    Batch(Result<BatchResult, DbError>),
 }
 
-impl Answer {
+impl Response {
     /// The error, of the statement or of the script.
     pub fn error(&self) -> Option<&DbError> {
         match self {
-            Answer::Exec(Err(error)) | Answer::Batch(Err(error)) => Some(error),
-            Answer::Batch(Ok(batch)) => batch.error.as_ref(),
-            Answer::Exec(Ok(_)) => None,
+            Response::Exec(Err(error)) | Response::Batch(Err(error)) => Some(error),
+            Response::Batch(Ok(batch)) => batch.error.as_ref(),
+            Response::Exec(Ok(_)) => None,
         }
     }
 }
@@ -55,25 +55,25 @@ impl Answer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// The request is answered; the session is idle, or gone after a fatal error.
-    Done(Answer),
+    Done(Response),
     /// The session waits; it may appear in [`Database::pending`] later.
-    Waits,
+    Blocked,
     /// The session pauses before a row lock ([`Granularity::Row`]); it can go on at any time.
-    Pauses,
+    Paused,
 }
 
 /// What became of a request, where the server may answer by number.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Submitted {
+pub enum SubmitResult {
     /// It is answered, without an error, with what [`Database::known_answer`] has under this number.
-    Known(u32),
+    Interned(u32),
     /// Anything else.
     Other(Progress),
 }
 
 /// Something that the server may do by itself, without a client asking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Internal {
+pub enum ServerEvent {
     /// A waiting session was granted what it waits for and goes on. Several at once: open order.
     Resume(SessionId),
     /// A session that pauses before a row lock goes on. What comes next is open: nothing has to.
@@ -149,28 +149,28 @@ fn intersects(a: &[u64], b: &[u64]) -> bool {
 /// Whether something counts that few programs can see: the order in which tables keep their rows, or
 /// what time it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Matters {
+pub enum Abstraction {
     /// It is part of the state.
     #[default]
-    Always,
+    Exact,
     /// So it is, and the server notes where some program has seen it.
-    Watched,
+    ExactTracked,
     /// It is part of the state only where some program has seen it.
-    IfSeen,
+    UntilObserved,
     /// It is no part of the state, whoever sees it. Wrong, for tests that must then fail.
-    Never,
+    AlwaysUnsound,
 }
 
 /// Whether a server looks up what it did before in an equal state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Memory {
+pub enum MemoMode {
     /// It does not.
     #[default]
     Off,
     /// It does.
     On,
     /// It does not look at the state. Wrong, for tests that must then fail.
-    Careless,
+    IgnoreState,
 }
 
 /// One simulated database server. Sessions are numbered from 0 in the order of [`connect`](Self::connect).
@@ -183,7 +183,7 @@ pub trait Database {
 
     /// The client of a session says its name while it connects (PostgreSQL: `application_name`).
     /// Servers that know no such thing ignore it.
-    fn name_client(&mut self, session: SessionId, name: &str);
+    fn set_client_name(&mut self, session: SessionId, name: &str);
 
     /// A client connects: [`connect`](Self::connect) and [`name_client`](Self::name_client). Behind a
     /// pooler this is a session of the pooler.
@@ -205,10 +205,10 @@ pub trait Database {
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress;
 
     /// Carries out one internal event that [`pending`](Self::pending) listed.
-    fn internal(&mut self, event: Internal) -> Progress;
+    fn apply_event(&mut self, event: ServerEvent) -> Progress;
 
     /// Everything that the server may do by itself now, ascending.
-    fn pending(&self, out: &mut Vec<Internal>);
+    fn pending(&self, out: &mut Vec<ServerEvent>);
 
     /// Ends a session from the server's side: rollback, all its locks released, its request (if one
     /// is running or waiting) abandoned. Used for kills, and for clients whose loss is noticed.
@@ -218,7 +218,7 @@ pub trait Database {
     fn is_busy(&self, session: SessionId) -> bool;
 
     /// Whether the session is gone (terminated, or ended by a fatal error).
-    fn is_gone(&self, session: SessionId) -> bool;
+    fn is_terminated(&self, session: SessionId) -> bool;
 
     /// Who waits for whom, ascending by session.
     fn waits(&self) -> Vec<Wait>;
@@ -252,7 +252,7 @@ pub trait Configure {
     ///
     /// # Errors
     /// There is no pooler in front of this server.
-    fn pool(&mut self, size: u8) -> Result<(), DbError>;
+    fn set_pool_size(&mut self, size: u8) -> Result<(), DbError>;
 
     /// Server connections of the pooler in front of this server; 0: there is none.
     fn pool_size(&self) -> u8;
@@ -260,7 +260,7 @@ pub trait Configure {
     /// Clients that connect from now on count the rows that an `UPDATE` matches, or those that it
     /// changes: `CLIENT_FOUND_ROWS` of MySQL and MariaDB. Other servers always count matched rows, and
     /// ignore it.
-    fn count_found_rows(&mut self, found_rows: bool);
+    fn set_found_rows(&mut self, found_rows: bool);
 
     /// What [`count_found_rows`](Self::count_found_rows) said last.
     fn counts_found_rows(&self) -> bool;
@@ -268,7 +268,7 @@ pub trait Configure {
     /// Somebody may look at the server's own views (locks, sessions) at any time: from now on the
     /// server keeps what they show. Not undone. A database that keeps it anyway, or prepares texts
     /// that look at views, needs no telling.
-    fn keep_views(&mut self);
+    fn enable_system_views(&mut self);
 
     /// From now on statements pause, or do not pause, between two row locks. Not undone.
     ///
@@ -285,10 +285,10 @@ pub trait Audit {
 
     /// What a session that has nothing to do any more keeps from others, for a person: an open
     /// transaction, locks of the session.
-    fn leftovers(&self, session: SessionId) -> Vec<String>;
+    fn held_resources(&self, session: SessionId) -> Vec<String>;
 
     /// The same of the server connections of a pooler that work for nobody.
-    fn left_in_pool(&self) -> Vec<String>;
+    fn pool_held_resources(&self) -> Vec<String>;
 
     /// The committed tables of users, each as a query may name it, in a fixed order; temporary ones
     /// left out.
@@ -299,7 +299,7 @@ pub trait Audit {
 
     /// The next request of an idle session is given what one was given in another run, whose trace has told it.
     /// No other session has a transaction open.
-    fn repeat(&mut self, session: SessionId, chance: Chance);
+    fn replay_inputs(&mut self, session: SessionId, chance: VolatileInputs);
 
     /// Runs a query on the committed state as of now, outside every session. For properties.
     ///
@@ -315,7 +315,7 @@ pub trait Audit {
     ///
     /// # Errors
     /// What the server would answer.
-    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError>;
+    fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError>;
 
     /// A name for the committed state that [`query`](Self::query) can see: equal while no commit
     /// and no clock move happened. Lets a caller skip queries.
@@ -336,14 +336,14 @@ pub trait Backtrack {
 
     /// Everything that the fingerprint is made of, for whoever looks for a difference: the digest of each
     /// object, and the object for a person.
-    fn parts(&self) -> Vec<(u128, String)>;
+    fn fingerprint_parts(&self) -> Vec<(u128, String)>;
 
     /// What kind of object has this name in a footprint, for a person.
     fn object_kind(&self, name: u64) -> String;
 
     /// Which numbers new tables and indexes would get, if the fingerprint does not say. No client can tell, but
     /// the fingerprints and footprints of later steps follow from it.
-    fn numbering(&self) -> u64;
+    fn next_object_ids(&self) -> u64;
 
     /// Which rules the fingerprint and the footprints follow. It grows when a program turns out to
     /// see what programs normally cannot (a transaction id, say), and then what was recorded before
@@ -376,27 +376,27 @@ pub trait Reduce {
     /// Whether the footprints of this engine were shown to be whole: random programs come to the same
     /// ends with and without leaving out what commutes. Unless they were, the explorer does not rely
     /// on them and tries every order.
-    fn footprints_are_shown(&self) -> bool;
+    fn has_verified_footprints(&self) -> bool;
 
     /// What the order of rows counts for from now on. Not undone; a server whose rows have no order
     /// but that of their keys, or that cannot tell who sees it, ignores it.
-    fn set_row_order(&mut self, order: Matters);
+    fn set_row_order(&mut self, order: Abstraction);
 
     /// See [`set_row_order`](Self::set_row_order).
-    fn row_order(&self) -> Matters;
+    fn row_order(&self) -> Abstraction;
 
     /// What the time counts for from now on. Where it does not count, the fingerprint has all times
     /// relative to now. Not undone; a server that cannot tell who sees it ignores it.
-    fn set_clock(&mut self, clock: Matters);
+    fn set_clock_abstraction(&mut self, clock: Abstraction);
 
     /// See [`set_clock`](Self::set_clock).
-    fn clock(&self) -> Matters;
+    fn clock_abstraction(&self) -> Abstraction;
 
     /// Somebody has seen what time it is, outside of the server.
-    fn show_clock(&mut self);
+    fn mark_clock_observed(&mut self);
 
     /// Whether the fingerprint has times relative to now at present.
-    fn hides_clock(&self) -> bool;
+    fn uses_relative_time(&self) -> bool;
 
     /// What the fingerprint would be if sessions had other numbers; `None` from a server that cannot
     /// tell, or in a state in which it cannot. Programs must not see the numbers then, nor anything
@@ -406,11 +406,11 @@ pub trait Reduce {
     /// A hash of how a session stands in the server, whatever numbers it and others have; `alone`
     /// gives it the number 1 and all others 0. The better it tells apart sessions that differ, the
     /// more symmetric states are recognised.
-    fn session_colour(&mut self, session: SessionId, alone: &Renaming) -> u128;
+    fn session_color(&mut self, session: SessionId, alone: &Renaming) -> u128;
 
     /// Whether some text that was prepared or run may tell sessions apart by their numbers or the
     /// names of their clients.
-    fn shows_sessions(&self) -> bool;
+    fn exposes_session_ids(&self) -> bool;
 
     /// Whether a search looks up what this server did before in an equal state, instead of asking it again.
     /// What a step answers, touches and leaves must follow from the [`fingerprint`](Self::fingerprint),
@@ -420,17 +420,17 @@ pub trait Reduce {
     /// Whether what was done in an equal state is looked up from now on; then so many sessions are open.
     /// What it knew is forgotten. No mark is valid on both sides of this call but those of the state in which it
     /// is made, and of those before. Most servers remember nothing.
-    fn remember(&mut self, memory: Memory, sessions: u8);
+    fn set_memo_mode(&mut self, memory: MemoMode, sessions: u8);
 
     /// How many steps were asked of a server that remembers, and how many it has carried out.
-    fn remembered(&self) -> (u64, u64);
+    fn memo_stats(&self) -> (u64, u64);
 
     /// As [`submit`](Self::submit). A server that gives few different answers may number them: whoever
     /// has seen a number before need not look at the answer again.
-    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted;
+    fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult;
 
     /// The answer that was given by number.
-    fn known_answer(&self, number: u32) -> Answer;
+    fn interned_response(&self, number: u32) -> Response;
 }
 
 /// A complete simulated server. It is implemented for every type that has all five traits.
@@ -473,17 +473,17 @@ pub fn query_committed<D: Database + Backtrack>(
     args: &[Value],
 ) -> Result<Vec<Row>, DbError> {
     let mark = db.mark();
-    let mut ended = Vec::new();
+    let mut terminated = Vec::new();
     let progress = loop {
         // A session of its own that leaves no trace.
         let before = db.mark();
         let session = db.connect(None);
         let request = Request::Exec(query, args.into());
-        let (progress, sees_more) = uncommitted::watch(|| db.submit(session, &request));
-        if sees_more && !ended.is_empty() {
-            break Progress::Waits;
+        let (progress, saw_uncommitted) = uncommitted::track(|| db.submit(session, &request));
+        if saw_uncommitted && !terminated.is_empty() {
+            break Progress::Blocked;
         }
-        if sees_more || progress != Progress::Waits {
+        if saw_uncommitted || progress != Progress::Blocked {
             break progress;
         }
         let own = db
@@ -492,19 +492,19 @@ pub fn query_committed<D: Database + Backtrack>(
             .filter(|wait| wait.session == session);
         let Some(blocker) = own
             .flat_map(|wait| wait.blockers)
-            .find(|b| !ended.contains(b))
+            .find(|b| !terminated.contains(b))
         else {
             break progress;
         };
         db.undo_to(before);
         db.terminate(blocker);
-        ended.push(blocker);
+        terminated.push(blocker);
     };
     db.undo_to(mark);
     match progress {
-        Progress::Done(Answer::Exec(result)) => Ok(result?.rows.to_vec()),
-        Progress::Done(Answer::Batch(_)) => unreachable!("a statement was sent"),
-        Progress::Waits | Progress::Pauses => Err(DbError::unsupported(
+        Progress::Done(Response::Exec(result)) => Ok(result?.rows.to_vec()),
+        Progress::Done(Response::Batch(_)) => unreachable!("a statement was sent"),
+        Progress::Blocked | Progress::Paused => Err(DbError::unsupported(
             "a property's query that waits for a lock",
             None,
         )),

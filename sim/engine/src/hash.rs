@@ -42,7 +42,7 @@ impl State {
         (self.a, self.b, self.c) = (a, b, c);
     }
 
-    fn of(bytes: &[u8], seed: u64) -> State {
+    fn from_bytes(bytes: &[u8], seed: u64) -> State {
         let start = INIT.wrapping_add(bytes.len() as u32);
         let mut state = State {
             a: start,
@@ -79,12 +79,12 @@ impl State {
 
 /// `hashtext`.
 pub fn hash_text(bytes: &[u8]) -> i32 {
-    State::of(bytes, 0).c as i32
+    State::from_bytes(bytes, 0).c as i32
 }
 
 /// `hashtextextended`.
 pub fn hash_text_extended(bytes: &[u8], seed: i64) -> i64 {
-    let state = State::of(bytes, seed as u64);
+    let state = State::from_bytes(bytes, seed as u64);
     ((u64::from(state.b) << 32) | u64::from(state.c)) as i64
 }
 

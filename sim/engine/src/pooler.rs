@@ -14,23 +14,23 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use crate::database::Abstraction;
 use crate::database::Audit;
 use crate::database::Backtrack;
 use crate::database::Configure;
 use crate::database::Engine;
-use crate::database::Matters;
-use crate::database::Memory;
+use crate::database::MemoMode;
 use crate::database::Reduce;
 use crate::database::Renaming;
-use crate::database::Submitted;
+use crate::database::SubmitResult;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{DbError, Dialect, Isolation, Row, TransactionStatus, Value};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::database::{
-    Answer, Database, Footprint, Internal, Mark, Pause, Progress, Request, StatementId, Wait,
+    Database, Footprint, Mark, Pause, Progress, Request, Response, ServerEvent, StatementId, Wait,
 };
-use crate::trace::{Chance, Trace, Tracer};
+use crate::trace::{TraceEvent, Tracer, VolatileInputs};
 
 /// A server that can stand behind a pooler.
 pub trait Poolable: Engine + Clone {
@@ -44,7 +44,7 @@ fn server_lost() -> DbError {
 }
 
 /// Settings that the pooler knows for each client and sets on the backend that it gives to it.
-const FOLLOWED: [&str; 6] = [
+const TRACKED_SETTINGS: [&str; 6] = [
     "application_name",
     "client_encoding",
     "datestyle",
@@ -58,18 +58,18 @@ const FOLLOWED: [&str; 6] = [
 enum Client {
     /// Not by way of the pooler: set-up, queries of properties.
     Direct(SessionId),
-    Pooled(Pooled),
+    Pooled(PooledClient),
 }
 
 /// A client of the pooler.
 #[derive(Clone, Debug, Hash)]
-struct Pooled {
+struct PooledClient {
     name: Arc<str>,
     /// The backend of its transaction, by its place.
     backend: Option<u8>,
     /// What it wants to run, while it has no backend.
     waiting: Option<Request>,
-    gone: bool,
+    terminated: bool,
 }
 
 /// A connection of the pooler to the server.
@@ -77,7 +77,7 @@ struct Pooled {
 struct Backend {
     session: SessionId,
     /// Nobody has used it yet: it is like any other such backend.
-    fresh: bool,
+    unused: bool,
 }
 
 /// Who has which backend.
@@ -100,7 +100,7 @@ pub struct Pooler<D> {
     /// The pool before each change.
     journal: Vec<Pool>,
     /// Texts that set what the pooler follows.
-    refused: Vec<StatementId>,
+    rejected: Vec<StatementId>,
     trace: Tracer,
 }
 
@@ -115,7 +115,7 @@ impl<D: Poolable> Pooler<D> {
             size,
             pool: Pool::default(),
             journal: Vec::new(),
-            refused: Vec::new(),
+            rejected: Vec::new(),
             trace: Tracer::default(),
         }
     }
@@ -130,7 +130,7 @@ impl<D: Poolable> Pooler<D> {
         change(&mut self.pool)
     }
 
-    fn change_client(&mut self, session: SessionId, change: impl FnOnce(&mut Pooled)) {
+    fn change_client(&mut self, session: SessionId, change: impl FnOnce(&mut PooledClient)) {
         self.change(|pool| match &mut pool.clients[usize::from(session.0)] {
             Client::Pooled(client) => change(client),
             Client::Direct(_) => {}
@@ -138,7 +138,7 @@ impl<D: Poolable> Pooler<D> {
     }
 
     /// The session of the server that works for a client now.
-    fn inner(&self, session: SessionId) -> Option<SessionId> {
+    fn server_session(&self, session: SessionId) -> Option<SessionId> {
         match self.client(session) {
             Client::Direct(inner) => Some(*inner),
             Client::Pooled(client) => {
@@ -149,78 +149,80 @@ impl<D: Poolable> Pooler<D> {
     }
 
     /// The client for which a session of the server works.
-    fn outer(&self, inner: SessionId) -> Option<SessionId> {
+    fn client_session(&self, inner: SessionId) -> Option<SessionId> {
         let at = (0..self.pool.clients.len())
-            .find(|at| self.inner(SessionId(*at as u8)) == Some(inner))?;
+            .find(|at| self.server_session(SessionId(*at as u8)) == Some(inner))?;
         Some(SessionId(at as u8))
     }
 
     /// The backends among which the pooler may choose now: those that are free, of the fresh ones
     /// only the first.
-    fn free(&self) -> Vec<u8> {
-        let bound = |place: u8| {
+    fn free_backends(&self) -> Vec<u8> {
+        let bound = |index: u8| {
             self.pool.clients.iter().any(
-                |client| matches!(client, Client::Pooled(client) if client.backend == Some(place)),
+                |client| matches!(client, Client::Pooled(client) if client.backend == Some(index)),
             )
         };
         let mut fresh = false;
         let places = self.pool.backends.iter().zip(0u8..);
         places
-            .filter(|(backend, place)| {
-                let is_free = !bound(*place) && (!backend.fresh || !fresh);
-                fresh |= is_free && backend.fresh;
+            .filter(|(backend, index)| {
+                let is_free = !bound(*index) && (!backend.unused || !fresh);
+                fresh |= is_free && backend.unused;
                 is_free
             })
-            .map(|(_, place)| place)
+            .map(|(_, index)| index)
             .collect()
     }
 
     /// Lets the server work, and tells what it does as done by the clients that it works for.
-    fn serve<R>(&mut self, work: impl FnOnce(&mut D) -> R) -> R {
+    fn with_tracing<R>(&mut self, work: impl FnOnce(&mut D) -> R) -> R {
         if let Some(tracer) = self.db.tracer() {
             tracer.begin(self.trace.detail());
         }
         let result = work(&mut self.db);
         for (inner, trace) in self.db.tracer().map(Tracer::end).unwrap_or_default() {
             // A prepared transaction is nobody's.
-            self.trace.push(self.outer(inner).unwrap_or(inner), trace);
+            self.trace
+                .push(self.client_session(inner).unwrap_or(inner), trace);
         }
         result
     }
 
     /// Gives a client a backend; which session that is, and what the client waits with.
-    fn assign(&mut self, client: SessionId, place: u8) -> (SessionId, Option<Request>) {
-        let Client::Pooled(Pooled { name, waiting, .. }) = self.client(client).clone() else {
+    fn assign(&mut self, client: SessionId, index: u8) -> (SessionId, Option<Request>) {
+        let Client::Pooled(PooledClient { name, waiting, .. }) = self.client(client).clone() else {
             unreachable!("only clients of the pooler are routed");
         };
-        let inner = self.pool.backends[usize::from(place)].session;
+        let inner = self.pool.backends[usize::from(index)].session;
         self.change(|pool| {
             pool.queue.retain(|waiting| *waiting != client.0);
-            pool.backends[usize::from(place)].fresh = false;
+            pool.backends[usize::from(index)].unused = false;
         });
         self.change_client(client, |pooled| {
-            pooled.backend = Some(place);
+            pooled.backend = Some(index);
             pooled.waiting = None;
         });
         // What the pooler follows, as far as it is modelled.
-        self.db.name_client(inner, &name);
+        self.db.set_client_name(inner, &name);
         (inner, waiting)
     }
 
     /// Gives a client a backend and runs what it waits with.
-    fn route(&mut self, client: SessionId, place: u8) -> Progress {
-        let (inner, waiting) = self.assign(client, place);
+    fn route(&mut self, client: SessionId, index: u8) -> Progress {
+        let (inner, waiting) = self.assign(client, index);
         let request = waiting.expect("a client waits with a request");
-        self.trace.push(client, Trace::Routed(place));
-        self.trace.push(client, Trace::Began(self.db.now_micros()));
-        let progress = self.serve(|db| db.submit(inner, &request));
-        self.after(client, progress)
+        self.trace.push(client, TraceEvent::Routed(index));
+        self.trace
+            .push(client, TraceEvent::Began(self.db.now_micros()));
+        let progress = self.with_tracing(|db| db.submit(inner, &request));
+        self.finish_request(client, progress)
     }
 
     /// What a client is given, and what becomes of its backend.
-    fn after(&mut self, client: SessionId, progress: Progress) -> Progress {
-        let Client::Pooled(Pooled {
-            backend: Some(place),
+    fn finish_request(&mut self, client: SessionId, progress: Progress) -> Progress {
+        let Client::Pooled(PooledClient {
+            backend: Some(index),
             ..
         }) = *self.client(client)
         else {
@@ -229,12 +231,12 @@ impl<D: Poolable> Pooler<D> {
         if !matches!(progress, Progress::Done(_)) {
             return progress;
         }
-        let inner = self.pool.backends[usize::from(place)].session;
-        if self.db.is_gone(inner) {
-            self.replace(place);
+        let inner = self.pool.backends[usize::from(index)].session;
+        if self.db.is_terminated(inner) {
+            self.replace_backend(index);
             self.change_client(client, |pooled| {
                 pooled.backend = None;
-                pooled.gone = true;
+                pooled.terminated = true;
             });
         } else if self.db.transaction_status(inner) == TransactionStatus::Idle {
             self.change_client(client, |pooled| pooled.backend = None);
@@ -243,26 +245,26 @@ impl<D: Poolable> Pooler<D> {
     }
 
     /// A new connection in the place of one that has ended.
-    fn replace(&mut self, place: u8) {
+    fn replace_backend(&mut self, index: u8) {
         let session = self.db.connect(self.pool.isolation);
         self.change(|pool| {
-            pool.backends[usize::from(place)] = Backend {
+            pool.backends[usize::from(index)] = Backend {
                 session,
-                fresh: true,
+                unused: true,
             };
         });
     }
 
-    fn is_refused(&self, request: &Request) -> bool {
+    fn is_rejected(&self, request: &Request) -> bool {
         match request {
-            Request::Exec(id, _) => self.refused.contains(id),
-            Request::Batch(text) => sets_what_is_followed(text),
+            Request::Exec(id, _) => self.rejected.contains(id),
+            Request::Batch(text) => changes_tracked_setting(text),
         }
     }
 }
 
 /// Whether a text sets something that the pooler would take along from backend to backend.
-fn sets_what_is_followed(text: &str) -> bool {
+fn changes_tracked_setting(text: &str) -> bool {
     text.split(';').any(|statement| {
         let mut words = statement.split(|c: char| c.is_whitespace() || c == '=');
         let mut words = words.by_ref().filter(|word| !word.is_empty());
@@ -271,7 +273,7 @@ fn sets_what_is_followed(text: &str) -> bool {
             .is_some_and(|word| word.eq_ignore_ascii_case("set"));
         let name = words.find(|word| !word.eq_ignore_ascii_case("session"));
         let is = |name: &str| {
-            FOLLOWED
+            TRACKED_SETTINGS
                 .iter()
                 .any(|known| name.eq_ignore_ascii_case(known))
         };
@@ -290,13 +292,13 @@ impl<D: Poolable> Database for Pooler<D> {
         SessionId((self.pool.clients.len() - 1) as u8)
     }
 
-    fn name_client(&mut self, _session: SessionId, _name: &str) {}
+    fn set_client_name(&mut self, _session: SessionId, _name: &str) {}
 
     fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
         if self.size == 0 {
             let session = self.connect(isolation);
-            let inner = self.inner(session).expect("it is direct");
-            self.db.name_client(inner, name);
+            let inner = self.server_session(session).expect("it is direct");
+            self.db.set_client_name(inner, name);
             return session;
         }
         if self.pool.backends.is_empty() {
@@ -306,16 +308,16 @@ impl<D: Poolable> Database for Pooler<D> {
                 pool.isolation = isolation;
                 let backend = |session| Backend {
                     session,
-                    fresh: true,
+                    unused: true,
                 };
                 pool.backends = sessions.into_iter().map(backend).collect();
             });
         }
-        let client = Client::Pooled(Pooled {
+        let client = Client::Pooled(PooledClient {
             name: name.into(),
             backend: None,
             waiting: None,
-            gone: false,
+            terminated: false,
         });
         self.change(|pool| pool.clients.push(client));
         SessionId((self.pool.clients.len() - 1) as u8)
@@ -323,8 +325,8 @@ impl<D: Poolable> Database for Pooler<D> {
 
     fn prepare(&mut self, sql: &str) -> StatementId {
         let id = self.db.prepare(sql);
-        if self.size > 0 && sets_what_is_followed(sql) && !self.refused.contains(&id) {
-            self.refused.push(id);
+        if self.size > 0 && changes_tracked_setting(sql) && !self.rejected.contains(&id) {
+            self.rejected.push(id);
         }
         id
     }
@@ -334,87 +336,88 @@ impl<D: Poolable> Database for Pooler<D> {
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
-        let refusal = |error| match request {
-            Request::Exec(..) => Progress::Done(Answer::Exec(Err(error))),
-            Request::Batch(_) => Progress::Done(Answer::Batch(Err(error))),
+        let reject = |error| match request {
+            Request::Exec(..) => Progress::Done(Response::Exec(Err(error))),
+            Request::Batch(_) => Progress::Done(Response::Batch(Err(error))),
         };
         let is_pooled = matches!(self.client(session), Client::Pooled(_));
-        if is_pooled && !self.is_gone(session) && self.is_refused(request) {
-            let what = "a setting that a pooler takes along from one server connection to another";
-            return refusal(DbError::unsupported(what, None));
+        if is_pooled && !self.is_terminated(session) && self.is_rejected(request) {
+            let feature =
+                "a setting that a pooler takes along from one server connection to another";
+            return reject(DbError::unsupported(feature, None));
         }
-        if let Some(inner) = self.inner(session) {
-            let progress = self.serve(|db| db.submit(inner, request));
-            return self.after(session, progress);
+        if let Some(inner) = self.server_session(session) {
+            let progress = self.with_tracing(|db| db.submit(inner, request));
+            return self.finish_request(session, progress);
         }
-        if self.is_gone(session) {
-            return refusal(server_lost());
+        if self.is_terminated(session) {
+            return reject(server_lost());
         }
         self.change_client(session, |client| client.waiting = Some(request.clone()));
-        let free = self.free();
+        let free = self.free_backends();
         if let ([only], true) = (&free[..], self.pool.queue.is_empty()) {
             return self.route(session, *only);
         }
         self.change(|pool| pool.queue.push(session.0));
         match free.len() {
-            0 => Progress::Waits,
-            _ => Progress::Pauses,
+            0 => Progress::Blocked,
+            _ => Progress::Paused,
         }
     }
 
-    fn internal(&mut self, event: Internal) -> Progress {
+    fn apply_event(&mut self, event: ServerEvent) -> Progress {
         let (client, inner) = match event {
-            Internal::Route(client, place) => return self.route(client, place),
-            Internal::Resume(client)
-            | Internal::Continue(client)
-            | Internal::Deadlock(client)
-            | Internal::Expire(client) => (client, self.inner(client)),
+            ServerEvent::Route(client, index) => return self.route(client, index),
+            ServerEvent::Resume(client)
+            | ServerEvent::Continue(client)
+            | ServerEvent::Deadlock(client)
+            | ServerEvent::Expire(client) => (client, self.server_session(client)),
         };
         let inner = inner.expect("the event of a session that has a backend");
         let event = match event {
-            Internal::Resume(_) | Internal::Route(..) => Internal::Resume(inner),
-            Internal::Continue(_) => Internal::Continue(inner),
-            Internal::Deadlock(_) => Internal::Deadlock(inner),
-            Internal::Expire(_) => Internal::Expire(inner),
+            ServerEvent::Resume(_) | ServerEvent::Route(..) => ServerEvent::Resume(inner),
+            ServerEvent::Continue(_) => ServerEvent::Continue(inner),
+            ServerEvent::Deadlock(_) => ServerEvent::Deadlock(inner),
+            ServerEvent::Expire(_) => ServerEvent::Expire(inner),
         };
-        let progress = self.serve(|db| db.internal(event));
-        self.after(client, progress)
+        let progress = self.with_tracing(|db| db.apply_event(event));
+        self.finish_request(client, progress)
     }
 
-    fn pending(&self, out: &mut Vec<Internal>) {
+    fn pending(&self, out: &mut Vec<ServerEvent>) {
         let mut inner = Vec::new();
         self.db.pending(&mut inner);
         out.extend(inner.into_iter().filter_map(|event| {
             Some(match event {
-                Internal::Resume(s) => Internal::Resume(self.outer(s)?),
-                Internal::Continue(s) => Internal::Continue(self.outer(s)?),
-                Internal::Deadlock(s) => Internal::Deadlock(self.outer(s)?),
+                ServerEvent::Resume(s) => ServerEvent::Resume(self.client_session(s)?),
+                ServerEvent::Continue(s) => ServerEvent::Continue(self.client_session(s)?),
+                ServerEvent::Deadlock(s) => ServerEvent::Deadlock(self.client_session(s)?),
                 // What ends an idle connection of the pooler is seen by nobody.
-                Internal::Expire(s) => Internal::Expire(self.outer(s)?),
-                Internal::Route(..) => unreachable!("a server has no pooler in it"),
+                ServerEvent::Expire(s) => ServerEvent::Expire(self.client_session(s)?),
+                ServerEvent::Route(..) => unreachable!("a server has no pooler in it"),
             })
         }));
         if let Some(first) = self.pool.queue.first() {
-            let route = |place| Internal::Route(SessionId(*first), place);
-            out.extend(self.free().into_iter().map(route));
+            let route = |index| ServerEvent::Route(SessionId(*first), index);
+            out.extend(self.free_backends().into_iter().map(route));
         }
         out.sort_unstable();
     }
 
     fn terminate(&mut self, session: SessionId) {
         match self.client(session).clone() {
-            Client::Direct(inner) => self.serve(|db| db.terminate(inner)),
+            Client::Direct(inner) => self.with_tracing(|db| db.terminate(inner)),
             Client::Pooled(client) => {
-                if let Some(place) = client.backend {
-                    let inner = self.pool.backends[usize::from(place)].session;
-                    self.serve(|db| db.terminate(inner));
-                    self.replace(place);
+                if let Some(index) = client.backend {
+                    let inner = self.pool.backends[usize::from(index)].session;
+                    self.with_tracing(|db| db.terminate(inner));
+                    self.replace_backend(index);
                 }
                 self.change(|pool| pool.queue.retain(|waiting| *waiting != session.0));
                 self.change_client(session, |client| {
                     client.backend = None;
                     client.waiting = None;
-                    client.gone = true;
+                    client.terminated = true;
                 });
             }
         }
@@ -424,15 +427,15 @@ impl<D: Poolable> Database for Pooler<D> {
         match self.client(session) {
             Client::Pooled(client) if client.waiting.is_some() => true,
             _ => self
-                .inner(session)
+                .server_session(session)
                 .is_some_and(|inner| self.db.is_busy(inner)),
         }
     }
 
-    fn is_gone(&self, session: SessionId) -> bool {
+    fn is_terminated(&self, session: SessionId) -> bool {
         match self.client(session) {
-            Client::Direct(inner) => self.db.is_gone(*inner),
-            Client::Pooled(client) => client.gone,
+            Client::Direct(inner) => self.db.is_terminated(*inner),
+            Client::Pooled(client) => client.terminated,
         }
     }
 
@@ -440,7 +443,7 @@ impl<D: Poolable> Database for Pooler<D> {
         let of = |sessions: &[SessionId]| {
             let mut outer: Vec<SessionId> = sessions
                 .iter()
-                .filter_map(|inner| self.outer(*inner))
+                .filter_map(|inner| self.client_session(*inner))
                 .collect();
             outer.sort_unstable();
             outer
@@ -451,14 +454,14 @@ impl<D: Poolable> Database for Pooler<D> {
             .into_iter()
             .filter_map(|wait| {
                 Some(Wait {
-                    session: self.outer(wait.session)?,
+                    session: self.client_session(wait.session)?,
                     // A lock that was left on an idle backend is nobody's.
                     blockers: of(&wait.blockers),
                     ..wait
                 })
             })
             .collect();
-        if self.free().is_empty() {
+        if self.free_backends().is_empty() {
             let backends: Vec<SessionId> = self.pool.backends.iter().map(|b| b.session).collect();
             waits.extend(self.pool.queue.iter().map(|client| Wait {
                 session: SessionId(*client),
@@ -478,12 +481,12 @@ impl<D: Poolable> Database for Pooler<D> {
             .into_iter()
             .filter_map(|pause| {
                 Some(Pause {
-                    session: self.outer(pause.session)?,
+                    session: self.client_session(pause.session)?,
                     ..pause
                 })
             })
             .collect();
-        if !self.free().is_empty() {
+        if !self.free_backends().is_empty() {
             pauses.extend(self.pool.queue.iter().map(|client| Pause {
                 session: SessionId(*client),
                 before: "a server connection".to_owned(),
@@ -515,7 +518,7 @@ impl<D: Poolable> Database for Pooler<D> {
 }
 
 impl<D: Poolable> Configure for Pooler<D> {
-    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+    fn set_pool_size(&mut self, size: u8) -> Result<(), DbError> {
         self.size = size;
         Ok(())
     }
@@ -524,14 +527,14 @@ impl<D: Poolable> Configure for Pooler<D> {
         self.size
     }
 
-    fn count_found_rows(&mut self, _found_rows: bool) {}
+    fn set_found_rows(&mut self, _found_rows: bool) {}
 
     fn counts_found_rows(&self) -> bool {
         false
     }
 
-    fn keep_views(&mut self) {
-        self.db.keep_views();
+    fn enable_system_views(&mut self) {
+        self.db.enable_system_views();
     }
 
     fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
@@ -541,19 +544,20 @@ impl<D: Poolable> Configure for Pooler<D> {
 
 impl<D: Poolable> Audit for Pooler<D> {
     fn has_transaction(&self, session: SessionId) -> bool {
-        let inner = self.inner(session);
+        let inner = self.server_session(session);
         inner.is_some_and(|inner| self.db.has_transaction(inner))
     }
 
-    fn leftovers(&self, session: SessionId) -> Vec<String> {
-        self.inner(session)
-            .map_or_else(Vec::new, |inner| self.db.leftovers(inner))
+    fn held_resources(&self, session: SessionId) -> Vec<String> {
+        self.server_session(session)
+            .map_or_else(Vec::new, |inner| self.db.held_resources(inner))
     }
 
-    fn left_in_pool(&self) -> Vec<String> {
-        let session = |place: u8| self.pool.backends[usize::from(place)].session;
-        let free = self.free().into_iter().map(session);
-        free.flat_map(|inner| self.db.leftovers(inner)).collect()
+    fn pool_held_resources(&self) -> Vec<String> {
+        let session = |index: u8| self.pool.backends[usize::from(index)].session;
+        let free = self.free_backends().into_iter().map(session);
+        free.flat_map(|inner| self.db.held_resources(inner))
+            .collect()
     }
 
     fn tables(&self) -> Vec<String> {
@@ -564,12 +568,12 @@ impl<D: Poolable> Audit for Pooler<D> {
         self.db.tracer().and(Some(&mut self.trace))
     }
 
-    fn repeat(&mut self, session: SessionId, chance: Chance) {
-        if let Some(place) = chance.backend {
-            self.assign(session, place);
+    fn replay_inputs(&mut self, session: SessionId, inputs: VolatileInputs) {
+        if let Some(index) = inputs.backend {
+            self.assign(session, index);
         }
-        if let Some(inner) = self.inner(session) {
-            self.db.repeat(inner, chance);
+        if let Some(inner) = self.server_session(session) {
+            self.db.replay_inputs(inner, inputs);
         }
     }
 
@@ -577,7 +581,7 @@ impl<D: Poolable> Audit for Pooler<D> {
         self.db.query(query, args)
     }
 
-    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+    fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         self.query(query, args)
     }
 
@@ -613,7 +617,7 @@ impl<D: Poolable> Backtrack for Pooler<D> {
         u128::from(hasher.finish()) << 64 | u128::from(low)
     }
 
-    fn parts(&self) -> Vec<(u128, String)> {
+    fn fingerprint_parts(&self) -> Vec<(u128, String)> {
         Vec::new()
     }
 
@@ -621,7 +625,7 @@ impl<D: Poolable> Backtrack for Pooler<D> {
         format!("the object {name:#x}")
     }
 
-    fn numbering(&self) -> u64 {
+    fn next_object_ids(&self) -> u64 {
         0
     }
 
@@ -651,25 +655,25 @@ impl<D: Poolable> Backtrack for Pooler<D> {
 }
 
 impl<D: Poolable> Reduce for Pooler<D> {
-    fn footprints_are_shown(&self) -> bool {
+    fn has_verified_footprints(&self) -> bool {
         false
     }
 
-    fn set_row_order(&mut self, _order: Matters) {}
+    fn set_row_order(&mut self, _order: Abstraction) {}
 
-    fn row_order(&self) -> Matters {
-        Matters::Always
+    fn row_order(&self) -> Abstraction {
+        Abstraction::Exact
     }
 
-    fn set_clock(&mut self, _clock: Matters) {}
+    fn set_clock_abstraction(&mut self, _clock: Abstraction) {}
 
-    fn clock(&self) -> Matters {
-        Matters::Always
+    fn clock_abstraction(&self) -> Abstraction {
+        Abstraction::Exact
     }
 
-    fn show_clock(&mut self) {}
+    fn mark_clock_observed(&mut self) {}
 
-    fn hides_clock(&self) -> bool {
+    fn uses_relative_time(&self) -> bool {
         false
     }
 
@@ -677,11 +681,11 @@ impl<D: Poolable> Reduce for Pooler<D> {
         None
     }
 
-    fn session_colour(&mut self, _session: SessionId, _alone: &Renaming) -> u128 {
+    fn session_color(&mut self, _session: SessionId, _alone: &Renaming) -> u128 {
         0
     }
 
-    fn shows_sessions(&self) -> bool {
+    fn exposes_session_ids(&self) -> bool {
         true
     }
 
@@ -689,17 +693,17 @@ impl<D: Poolable> Reduce for Pooler<D> {
         false
     }
 
-    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
+    fn set_memo_mode(&mut self, _memory: MemoMode, _sessions: u8) {}
 
-    fn remembered(&self) -> (u64, u64) {
+    fn memo_stats(&self) -> (u64, u64) {
         (0, 0)
     }
 
-    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
-        Submitted::Other(self.submit(session, request))
+    fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
+        SubmitResult::Other(self.submit(session, request))
     }
 
-    fn known_answer(&self, number: u32) -> Answer {
+    fn interned_response(&self, number: u32) -> Response {
         unreachable!("this server numbers no answers, but {number} is asked for")
     }
 }

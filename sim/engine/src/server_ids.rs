@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use rowlock_model::Dialect;
 use rowlock_model::schedule::{Schedule, SessionId};
-use rowlock_model::server_id::Numbered;
-use rowlock_model::server_id::{UUID_NODE, numbers_in};
+use rowlock_model::server_id::ServerIdKind;
+use rowlock_model::server_id::{UUID_NODE, collect_server_ids};
 
 /// Process ids of PostgreSQL: the last ones that Linux gives (`pid_max` is 4,194,304).
 pub const POSTGRES_PROCESS: Range<i64> = 4_190_001..4_190_257;
@@ -49,52 +49,52 @@ pub fn random_uuid(session: SessionId, n: u64) -> String {
 }
 
 /// The n-th identifier of version 1 that a session is given: it begins with the time, so those of a session ascend.
-pub fn timed_uuid(session: SessionId, n: u64) -> String {
+pub fn time_based_uuid(session: SessionId, n: u64) -> String {
     let time = (u64::from(session.0) + 1) << 20 | n;
     format!("{time:08x}-7a1e-11f0-8{:03x}-{UUID_NODE}", session.0)
 }
 
 /// What a number in a reply stands for, if the simulated server gave it by itself.
-pub fn numbered(dialect: Dialect, number: i64) -> Option<Numbered> {
+pub fn server_id_kind(dialect: Dialect, number: i64) -> Option<ServerIdKind> {
     let (processes, transactions): (&[Range<i64>], _) = match dialect {
         Dialect::Postgres => (&[POSTGRES_PROCESS], POSTGRES_TRANSACTION),
         Dialect::MySql | Dialect::MariaDb => (&[INNODB_PROCESS, INNODB_THREAD], INNODB_TRANSACTION),
         Dialect::Sqlite => return None,
     };
     if processes.iter().any(|range| range.contains(&number)) {
-        return Some(Numbered::Process);
+        return Some(ServerIdKind::Process);
     }
     transactions
         .contains(&number)
-        .then_some(Numbered::Transaction)
+        .then_some(ServerIdKind::Transaction)
 }
 
 /// The numbers of a simulated schedule that are others on a server.
-pub fn numbers_of(dialect: Dialect, schedule: &Schedule) -> Vec<(Numbered, i64)> {
-    numbers_in(&schedule.events, |number| numbered(dialect, number))
+pub fn server_ids_in(dialect: Dialect, schedule: &Schedule) -> Vec<(ServerIdKind, i64)> {
+    collect_server_ids(&schedule.events, |number| server_id_kind(dialect, number))
 }
 
 /// Whether a client was given a random value. Such a value follows from the number of its session, so it
 /// tells identical workers apart. No part of the state, and not undone.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Draws {
+pub struct RandomUsage {
     has_clients: bool,
-    is_seen: bool,
+    is_observed: bool,
 }
 
-impl Draws {
+impl RandomUsage {
     /// A client connects. What the set-up has drawn before is the same for all of them.
-    pub fn expect_clients(&mut self) {
+    pub fn record_client(&mut self) {
         self.has_clients = true;
     }
 
     /// A value is drawn.
-    pub fn note(&mut self) {
-        self.is_seen |= self.has_clients;
+    pub fn record_draw(&mut self) {
+        self.is_observed |= self.has_clients;
     }
 
     /// Whether one was drawn since the first client connected.
-    pub fn show_sessions(self) -> bool {
-        self.is_seen
+    pub fn exposes_session_ids(self) -> bool {
+        self.is_observed
     }
 }

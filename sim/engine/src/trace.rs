@@ -13,30 +13,37 @@ use rowlock_model::{Row, Value};
 
 /// What a search learns of each row of one table, with everything else in its conditions bound.
 #[derive(Clone)]
-pub struct Condition {
+pub struct ScanPredicate {
     /// Conditions with the same name say the same of every row.
     name: u128,
-    learn: Rc<dyn Fn(&Row) -> Learned>,
+    evaluate: Rc<dyn Fn(&Row) -> PredicateResult>,
 }
 
 /// `None` of a row that a search does not ask for. Otherwise the values that it looks at in ways that the row
 /// alone does not decide: columns that it joins by, or gives to a function.
-pub type Learned = Option<Vec<Value>>;
+pub type PredicateResult = Option<Vec<Value>>;
 
-impl Condition {
+impl ScanPredicate {
     /// A condition that `shown` describes completely.
-    pub fn new(shown: &str, learn: impl Fn(&Row) -> Learned + 'static) -> Condition {
-        Condition {
-            name: xxhash_rust::xxh3::xxh3_128(shown.as_bytes()),
-            learn: Rc::new(learn),
+    pub fn new(
+        description: &str,
+        evaluate: impl Fn(&Row) -> PredicateResult + 'static,
+    ) -> ScanPredicate {
+        ScanPredicate {
+            name: xxhash_rust::xxh3::xxh3_128(description.as_bytes()),
+            evaluate: Rc::new(evaluate),
         }
     }
 
     /// The same for a part of the table, which `shown` describes completely.
     #[must_use]
-    pub fn within(self, shown: &str, part: impl Fn(&Row) -> bool + 'static) -> Condition {
-        Condition::new(&format!("{self:?} {shown}"), move |row| {
-            part(row).then(|| self.learn(row))?
+    pub fn restrict(
+        self,
+        description: &str,
+        part: impl Fn(&Row) -> bool + 'static,
+    ) -> ScanPredicate {
+        ScanPredicate::new(&format!("{self:?} {description}"), move |row| {
+            part(row).then(|| self.evaluate(row))?
         })
     }
 
@@ -46,12 +53,12 @@ impl Condition {
     }
 
     /// What is learned of a row. A search depends on the changes of a row that change this.
-    pub fn learn(&self, row: &Row) -> Learned {
-        (self.learn)(row)
+    pub fn evaluate(&self, row: &Row) -> PredicateResult {
+        (self.evaluate)(row)
     }
 }
 
-impl fmt::Debug for Condition {
+impl fmt::Debug for ScanPredicate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Condition({:032x})", self.name)
     }
@@ -59,37 +66,37 @@ impl fmt::Debug for Condition {
 
 /// What a search for rows sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sees {
+pub enum ScanVisibility {
     /// Commits up to this number.
-    Upto(u64),
+    UpTo(u64),
     /// All that is committed now.
     Committed,
     /// Also what is not committed.
-    Everything,
+    Uncommitted,
 }
 
 /// A search for the rows of a table; told when it has ended, or as far as it has come.
 #[derive(Clone, Debug)]
-pub struct Search {
+pub struct TracedScan {
     /// The table, by the engine's number.
     pub table: u32,
     /// What it asks for.
-    pub condition: Condition,
+    pub predicate: ScanPredicate,
     /// What it sees.
-    pub sees: Sees,
+    pub visibility: ScanVisibility,
     /// It passes over what others have locked: the rows of the [`Trace::Skipped`] before it.
-    pub skips: bool,
+    pub skips_locked: bool,
     /// It has found a row.
-    pub finds: bool,
+    pub found_row: bool,
     /// Rows, each by one of its images, of which it has seen the newest version, whatever it sees of others.
     pub rechecked: Vec<Row>,
 }
 
 /// One thing that a session did, or that befell it.
 #[derive(Clone, Debug)]
-pub enum Trace {
+pub enum TraceEvent {
     /// It has searched.
-    Search(Search),
+    Scan(TracedScan),
     /// It has read a version of a row.
     Read {
         /// The table.
@@ -121,12 +128,12 @@ pub enum Trace {
         /// The image of the version.
         row: Row,
         /// The version was ended, not made.
-        ended: bool,
+        deleted: bool,
     },
     /// Its transaction is committed; the number of the commit, if it wrote something.
     Committed(Option<u64>),
     /// Its statement has committed what was open, and is no part of that: `BEGIN` and DDL on MySQL.
-    Implicit,
+    ImplicitCommit,
     /// Its transaction is rolled back.
     RolledBack,
     /// Its transaction is prepared, and goes on under this number, which is that of no session.
@@ -136,14 +143,14 @@ pub enum Trace {
     /// A pooler has given it a server connection, by its place from 0.
     Routed(u8),
     /// It draws random values, after so many others.
-    Draws(u64),
+    RandomDraw(u64),
     /// Rows were changed in a way that is not traced.
-    Lost(&'static str),
+    Untraced(&'static str),
 }
 
 /// What a request was given that it would not be given each time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Chance {
+pub struct VolatileInputs {
     /// See [`Trace::Routed`].
     pub backend: Option<u8>,
     /// See [`Trace::Draws`].
@@ -152,10 +159,10 @@ pub struct Chance {
 
 /// How much somebody wants to know.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Detail {
+pub enum TraceLevel {
     /// Nothing.
     #[default]
-    Nothing,
+    Off,
     /// What becomes of requests and transactions; searches, reads and writes may be left out.
     Transactions,
     /// Everything.
@@ -165,44 +172,44 @@ pub enum Detail {
 /// Collects what sessions do. Off, it costs one branch.
 #[derive(Clone, Debug, Default)]
 pub struct Tracer {
-    detail: Detail,
-    list: Vec<(SessionId, Trace)>,
+    detail: TraceLevel,
+    events: Vec<(SessionId, TraceEvent)>,
 }
 
 impl Tracer {
     /// Starts with nothing collected.
-    pub fn begin(&mut self, detail: Detail) {
+    pub fn begin(&mut self, detail: TraceLevel) {
         self.detail = detail;
-        self.list.clear();
+        self.events.clear();
     }
 
     /// Stops, and gives what was collected.
-    pub fn end(&mut self) -> Vec<(SessionId, Trace)> {
-        self.detail = Detail::Nothing;
-        std::mem::take(&mut self.list)
+    pub fn end(&mut self) -> Vec<(SessionId, TraceEvent)> {
+        self.detail = TraceLevel::Off;
+        std::mem::take(&mut self.events)
     }
 
     /// How much is collected.
-    pub fn detail(&self) -> Detail {
+    pub fn detail(&self) -> TraceLevel {
         self.detail
     }
 
     /// Whether searches, reads and writes are to be collected.
     #[inline]
-    pub fn wants_rows(&self) -> bool {
-        self.detail == Detail::Rows
+    pub fn traces_rows(&self) -> bool {
+        self.detail == TraceLevel::Rows
     }
 
     /// Adds something.
     #[inline]
-    pub fn push(&mut self, session: SessionId, trace: Trace) {
-        if self.detail != Detail::Nothing {
-            self.list.push((session, trace));
+    pub fn push(&mut self, session: SessionId, trace: TraceEvent) {
+        if self.detail != TraceLevel::Off {
+            self.events.push((session, trace));
         }
     }
 }
 
 /// Whether two images are the same version.
-pub fn is_same(a: &Row, b: &Row) -> bool {
+pub fn is_same_version(a: &Row, b: &Row) -> bool {
     Arc::ptr_eq(a, b)
 }

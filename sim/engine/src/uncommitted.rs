@@ -14,18 +14,18 @@ thread_local! {
 
 /// What happens now may go otherwise although nothing is committed and no time passes.
 #[inline]
-pub fn see() {
+pub fn mark_observed() {
     SEEN.set(true);
 }
 
 /// What `ask` gives, and whether it has called [`see`].
-pub fn watch<T>(ask: impl FnOnce() -> T) -> (T, bool) {
+pub fn track<T>(ask: impl FnOnce() -> T) -> (T, bool) {
     SEEN.set(false);
     (ask(), SEEN.get())
 }
 
 /// Does something that is no part of what is being asked.
-pub fn aside<T>(work: impl FnOnce() -> T) -> T {
+pub fn untracked<T>(work: impl FnOnce() -> T) -> T {
     let seen = SEEN.get();
     let done = work();
     SEEN.set(seen);

@@ -31,10 +31,10 @@ pub enum ExploreError {
         span: std::ops::Range<usize>,
     },
     /// The set-up failed, or a property's query does.
-    #[error("{what}: {error}")]
+    #[error("{context}: {error}")]
     Sql {
         /// What was run.
-        what: String,
+        context: String,
         /// What the server said.
         error: rowlock_model::DbError,
     },
@@ -45,14 +45,14 @@ pub enum ExploreError {
     #[error("before the first step: {0}")]
     Start(String),
     /// A schedule does not fit the model.
-    #[error("event {number} of the schedule, {event}, is not possible here; possible: {possible}")]
+    #[error("event {number} of the schedule, {event}, is not possible here; possible: {enabled}")]
     Schedule {
         /// The event's number, from 1.
         number: usize,
         /// The event.
         event: String,
         /// What is possible at this point.
-        possible: String,
+        enabled: String,
     },
     /// A checkpoint does not belong to the exploration, or is damaged.
     #[error("the checkpoint cannot be used: {0}")]

@@ -12,25 +12,25 @@ use rowlock_model::{DbError, Dialect, Guarantee, Isolation};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::error::ExploreError;
-use crate::memo::Remembering;
-use crate::program::{Ending, ProcessSpec, StepEnding, Worker};
-use crate::property::check::Checks;
+use crate::memo::Memoized;
+use crate::program::{ProcessResult, ProcessSpec, StepResult, Worker};
+use crate::property::check::PropertyChecker;
 use crate::property::dependency_graph::History;
 use crate::property::monitor::{
-    Monitor, NoDeadlock, Numbered, NumberedMonitor, StateProperty, When,
+    DynMonitor, InternedMonitor, Monitor, NoDeadlock, PropertyKind, StateProperty,
 };
-use crate::reduction::reduce::{Broken, Reducer, Reductions};
+use crate::reduction::reduce::{InjectedBug, Reducer, Reductions};
 use crate::reduction::symmetry::Symmetry;
-use crate::search::dfs::{Found, OnProgress, Search, Until};
+use crate::search::dfs::{OnProgress, Search, SearchResult, StopCondition};
 use crate::search::random::{FOUND_NOTHING, Random, Sampler};
-use crate::search::replay::Replayed;
-use crate::selfcheck::fingerprint::{Confusing, Confusion};
-use crate::selfcheck::independence::{Commuting, Dependence};
-use crate::selfcheck::outcomes::{Enumeration, Outcomes, Survey};
-use crate::state::global::{Flaw, World};
+use crate::search::replay::ReplayResult;
+use crate::selfcheck::fingerprint::{FalseMerge, FingerprintChecker};
+use crate::selfcheck::independence::{Dependence, IndependenceChecker};
+use crate::selfcheck::outcomes::{Enumeration, OutcomeHasher, OutcomeSet};
+use crate::state::global::{GlobalState, PathAbort};
 use crate::state::trie::Trie;
-use rowlock_engine::database::{Answer, Matters, Progress as Reached, Request, StatementId};
-use rowlock_engine::trace::Detail;
+use rowlock_engine::database::{Abstraction, Progress as Reached, Request, Response, StatementId};
+use rowlock_engine::trace::TraceLevel;
 
 /// Explores what processes do to each other in one database.
 ///
@@ -51,13 +51,13 @@ pub struct Explorer {
     bounds: Bounds,
     pub(crate) limits: Limits,
     properties: Vec<StateProperty>,
-    monitors: Vec<Box<dyn NumberedMonitor>>,
+    monitors: Vec<Box<dyn DynMonitor>>,
     contention_expected: bool,
-    prompt_notice: bool,
-    may_hang: bool,
+    detect_crashes_immediately: bool,
+    allow_blocked_forever: bool,
     granularity: Granularity,
     pub(crate) reductions: Reductions,
-    pub(crate) broken: Broken,
+    pub(crate) injected_bug: InjectedBug,
     /// See [`shuffled`](Explorer::shuffled).
     pub(crate) shuffled: Option<u64>,
     guarantees: Vec<Guarantee>,
@@ -65,7 +65,7 @@ pub struct Explorer {
 
 /// What an exploration found, beyond its verdict.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Detailed {
+pub struct DetailedExploration {
     /// The conclusion.
     pub exploration: Exploration,
     /// Exact number of interleavings covered, if it is finite and everything was explored, without
@@ -105,11 +105,11 @@ impl Explorer {
             properties: Vec::new(),
             monitors: Vec::new(),
             contention_expected: true,
-            prompt_notice: false,
-            may_hang: false,
+            detect_crashes_immediately: false,
+            allow_blocked_forever: false,
             granularity: Granularity::Statement,
             reductions: Reductions::default(),
-            broken: Broken::Nothing,
+            injected_bug: InjectedBug::Nothing,
             shuffled: None,
             guarantees: Vec::new(),
         }
@@ -128,7 +128,7 @@ impl Explorer {
     where
         F: Fn(Worker) -> Fut + 'static,
         Fut: Future + 'static,
-        Fut::Output: Ending,
+        Fut::Output: ProcessResult,
     {
         self.add(ProcessSpec::new(name, main))
     }
@@ -140,7 +140,7 @@ impl Explorer {
         L: Clone + Eq + Hash + Debug + 'static,
         F: Fn(Worker, L) -> Fut + 'static,
         Fut: Future + 'static,
-        Fut::Output: StepEnding<L>,
+        Fut::Output: StepResult<L>,
     {
         self.add(ProcessSpec::steps(name, local, step))
     }
@@ -156,7 +156,7 @@ impl Explorer {
         self
     }
 
-    fn last(mut self, change: impl FnOnce(ProcessSpec) -> ProcessSpec) -> Explorer {
+    fn map_last(mut self, change: impl FnOnce(ProcessSpec) -> ProcessSpec) -> Explorer {
         let spec = self.specs.pop();
         self.specs.extend(spec.map(change));
         self
@@ -165,31 +165,31 @@ impl Explorer {
     /// So many of the process that was added last.
     #[must_use]
     pub fn count(self, count: usize) -> Explorer {
-        self.last(|spec| spec.count(count))
+        self.map_last(|spec| spec.count(count))
     }
 
     /// So many sessions for the process that was added last.
     #[must_use]
     pub fn sessions(self, sessions: usize) -> Explorer {
-        self.last(|spec| spec.sessions(sessions))
+        self.map_last(|spec| spec.sessions(sessions))
     }
 
     /// The isolation level of the process that was added last.
     #[must_use]
     pub fn isolation(self, isolation: Isolation) -> Explorer {
-        self.last(|spec| spec.isolation(isolation))
+        self.map_last(|spec| spec.isolation(isolation))
     }
 
     /// How far the clock of the process that was added last is ahead of the server's.
     #[must_use]
     pub fn skew_micros(self, skew_micros: i64) -> Explorer {
-        self.last(|spec| spec.skew_micros(skew_micros))
+        self.map_last(|spec| spec.skew_micros(skew_micros))
     }
 
     /// The process that was added last may be cancelled; see [`ProcessSpec::cancellable`].
     #[must_use]
     pub fn cancellable(self) -> Explorer {
-        self.last(ProcessSpec::cancellable)
+        self.map_last(ProcessSpec::cancellable)
     }
 
     /// How many faults may happen.
@@ -206,12 +206,17 @@ impl Explorer {
         self
     }
 
-    fn property(mut self, name: impl Into<String>, when: When, sql: impl Into<String>) -> Self {
+    fn property(
+        mut self,
+        name: impl Into<String>,
+        when: PropertyKind,
+        sql: impl Into<String>,
+    ) -> Self {
         let sql = sql.into();
         self.properties.push(StateProperty {
             name: name.into(),
-            when,
-            live: false,
+            kind: when,
+            reads_uncommitted: false,
             sql,
             query: StatementId(0),
         });
@@ -220,26 +225,26 @@ impl Explorer {
 
     /// In every committed state, this query returns no row.
     #[must_use]
-    pub fn always(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer {
-        self.property(name, When::Always, sql)
+    pub fn never(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer {
+        self.property(name, PropertyKind::Never, sql)
     }
 
     /// In at least one committed state, this query returns a row.
     #[must_use]
     pub fn sometimes(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer {
-        self.property(name, When::Sometimes, sql)
+        self.property(name, PropertyKind::Sometimes, sql)
     }
 
     /// When nothing is left to do, this query returns no row.
     #[must_use]
     pub fn at_end(self, name: impl Into<String>, sql: impl Into<String>) -> Explorer {
-        self.property(name, When::AtEnd, sql)
+        self.property(name, PropertyKind::AtEnd, sql)
     }
 
     /// A property that watches events.
     #[must_use]
     pub fn monitor(mut self, monitor: impl Monitor + 'static) -> Explorer {
-        self.monitors.push(Box::new(Numbered::new(monitor)));
+        self.monitors.push(Box::new(InternedMonitor::new(monitor)));
         self
     }
 
@@ -264,15 +269,15 @@ impl Explorer {
 
     /// Nothing needs to contend: switches the verdict `vacuous` for lack of contention off.
     #[must_use]
-    pub fn without_contention(mut self) -> Explorer {
+    pub fn allow_no_contention(mut self) -> Explorer {
         self.contention_expected = false;
         self
     }
 
     /// Processes that wait for ever are no violation.
     #[must_use]
-    pub fn may_hang(mut self) -> Explorer {
-        self.may_hang = true;
+    pub fn allow_blocked_forever(mut self) -> Explorer {
+        self.allow_blocked_forever = true;
         self
     }
 
@@ -286,8 +291,8 @@ impl Explorer {
 
     /// The server notices a crash at once. Hides what half-open connections do.
     #[must_use]
-    pub fn prompt_notice(mut self) -> Explorer {
-        self.prompt_notice = true;
+    pub fn detect_crashes_immediately(mut self) -> Explorer {
+        self.detect_crashes_immediately = true;
         self
     }
 
@@ -300,8 +305,8 @@ impl Explorer {
 
     /// Breaks a rule of the reductions on purpose, for tests that must then fail.
     #[must_use]
-    pub fn broken(mut self, broken: Broken) -> Explorer {
-        self.broken = broken;
+    pub fn injected_bug(mut self, injected_bug: InjectedBug) -> Explorer {
+        self.injected_bug = injected_bug;
         self
     }
 
@@ -318,54 +323,57 @@ impl Explorer {
     ///
     /// # Errors
     /// See [`run`](Self::run).
-    pub fn survey(self) -> Result<Survey, ExploreError> {
+    pub fn outcomes(self) -> Result<OutcomeSet, ExploreError> {
         match self.db.is_memoizable() && self.reductions.repeated_statements {
-            true => self.remembering().survey_all(),
-            false => self.survey_all(),
+            true => self.memoized().collect_outcomes(),
+            false => self.collect_outcomes(),
         }
     }
 
     /// The same exploration of a server that can remember what it did.
-    fn remembering(mut self) -> Explorer {
-        self.db = Box::new(Remembering::new(self.db));
+    fn memoized(mut self) -> Explorer {
+        self.db = Box::new(Memoized::new(self.db));
         self
     }
 
     /// As [`start`](Self::start), for whoever cannot answer with a verdict. To have seen nothing must not look
     /// like having found nothing.
-    pub(crate) fn start_without_verdict(self) -> Result<Run, ExploreError> {
+    pub(crate) fn start_without_verdict(self) -> Result<ActiveExploration, ExploreError> {
         self.start()?.map_err(|over| match over.verdict {
             Verdict::Unsupported(what) => ExploreError::Unsupported(*what),
             other => ExploreError::Start(other.to_string()),
         })
     }
 
-    fn survey_all(self) -> Result<Survey, ExploreError> {
-        let (limits, reductions, broken) = (self.limits.clone(), self.reductions, self.broken);
+    fn collect_outcomes(self) -> Result<OutcomeSet, ExploreError> {
+        let (limits, reductions, injected_bug) =
+            (self.limits.clone(), self.reductions, self.injected_bug);
         let shuffled = self.shuffled;
         let mut run = self.start_without_verdict()?;
         // Ends are compared without the order of rows and the time, if nobody sees them.
-        run.world.db.set_row_order(Matters::Watched);
-        run.world.db.set_clock(Matters::Watched);
-        let mut reducer = run.reducer(reductions, broken);
+        run.global.db.set_row_order(Abstraction::ExactTracked);
+        run.global
+            .db
+            .set_clock_abstraction(Abstraction::ExactTracked);
+        let mut reducer = run.reducer(reductions, injected_bug);
         if let Some(reducer) = &mut reducer {
-            reducer.shuffles = shuffled;
+            reducer.shuffle_seed = shuffled;
         }
-        let until = Until::Everything;
-        let search = Search::new(&mut run.world, &mut run.checks, &limits, until, reducer);
+        let until = StopCondition::Exhausted;
+        let search = Search::new(&mut run.global, &mut run.checks, &limits, until, reducer);
         let found = search.run(&mut |_| ControlFlow::Continue(()))?;
         if let Some(what) = found.unsupported {
             return Err(ExploreError::Unsupported(what));
         }
-        let mut survey = found.survey.unwrap_or_default();
-        survey.states = found.states;
-        survey.transitions = found.transitions;
-        survey.violated.extend(
+        let mut outcomes = found.outcomes.unwrap_or_default();
+        outcomes.states = found.states;
+        outcomes.transitions = found.transitions;
+        outcomes.violated.extend(
             found
                 .stopped
                 .map(|limit| (format!("limit: {limit}"), Vec::new())),
         );
-        Ok(survey)
+        Ok(outcomes)
     }
 
     /// The same by running every interleaving from beginning to end; `None` if that takes more than
@@ -373,16 +381,18 @@ impl Explorer {
     ///
     /// # Errors
     /// See [`run`](Self::run).
-    pub fn enumerate(self, transitions_max: u64) -> Result<Option<Survey>, ExploreError> {
+    pub fn enumerate(self, transitions_max: u64) -> Result<Option<OutcomeSet>, ExploreError> {
         let mut run = self.start_without_verdict()?;
-        run.world.db.set_row_order(Matters::Watched);
-        run.world.db.set_clock(Matters::Watched);
+        run.global.db.set_row_order(Abstraction::ExactTracked);
+        run.global
+            .db
+            .set_clock_abstraction(Abstraction::ExactTracked);
         let enumeration = Enumeration {
-            world: &mut run.world,
+            global: &mut run.global,
             checks: &mut run.checks,
             transitions_max,
-            survey: Survey::default(),
-            outcomes: Outcomes::default(),
+            outcomes: OutcomeSet::default(),
+            hasher: OutcomeHasher::default(),
             path: Vec::new(),
         };
         enumeration.run()
@@ -418,14 +428,14 @@ impl Explorer {
         compares_states: bool,
     ) -> Result<Option<Dependence>, ExploreError> {
         let mut run = self.start_without_verdict()?;
-        run.world.db.set_row_order(Matters::Watched);
-        let commuting = Commuting {
-            world: &mut run.world,
+        run.global.db.set_row_order(Abstraction::ExactTracked);
+        let checker = IndependenceChecker {
+            global: &mut run.global,
             states_max,
             compares_states,
             visited: FxHashSet::default(),
         };
-        commuting.run().or_else(without_what_is_not_modelled)
+        checker.run().or_else(ignore_unsupported)
     }
 
     /// Looks for two states that count as one and are not, among the first `states_max`: from there on a
@@ -433,18 +443,20 @@ impl Explorer {
     ///
     /// # Errors
     /// The exploration cannot be carried out; see [`ExploreError`].
-    pub fn confused_states(self, states_max: usize) -> Result<Option<Confusion>, ExploreError> {
-        let broken = self.broken;
+    pub fn find_false_merge(self, states_max: usize) -> Result<Option<FalseMerge>, ExploreError> {
+        let injected_bug = self.injected_bug;
         let mut run = self.start_without_verdict()?;
-        run.world.db.set_row_order(Matters::Watched);
-        run.world.db.set_clock(broken.clock());
-        let confusing = Confusing {
-            world: &mut run.world,
+        run.global.db.set_row_order(Abstraction::ExactTracked);
+        run.global
+            .db
+            .set_clock_abstraction(injected_bug.clock_abstraction());
+        let checker = FingerprintChecker {
+            global: &mut run.global,
             states_max,
-            known: FxHashMap::default(),
+            visited: FxHashMap::default(),
             path: Vec::new(),
         };
-        confusing.run().or_else(without_what_is_not_modelled)
+        checker.run().or_else(ignore_unsupported)
     }
 
     /// Explores every interleaving within the bounds.
@@ -467,7 +479,10 @@ impl Explorer {
     ///
     /// # Errors
     /// See [`run`](Self::run).
-    pub fn run_detailed(self, progress: &mut OnProgress<'_>) -> Result<Detailed, ExploreError> {
+    pub fn run_detailed(
+        self,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<DetailedExploration, ExploreError> {
         self.search(progress, true)
     }
 
@@ -475,9 +490,9 @@ impl Explorer {
         self,
         progress: &mut OnProgress<'_>,
         detailed: bool,
-    ) -> Result<Detailed, ExploreError> {
+    ) -> Result<DetailedExploration, ExploreError> {
         match self.db.is_memoizable() && self.reductions.repeated_statements {
-            true => self.remembering().search_all(progress, detailed),
+            true => self.memoized().search_all(progress, detailed),
             false => self.search_all(progress, detailed),
         }
     }
@@ -486,7 +501,7 @@ impl Explorer {
         self,
         progress: &mut OnProgress<'_>,
         detailed: bool,
-    ) -> Result<Detailed, ExploreError> {
+    ) -> Result<DetailedExploration, ExploreError> {
         let limits = self.limits.clone();
         match self.start()? {
             Ok(run) => run.search(&limits, progress, detailed),
@@ -508,23 +523,23 @@ impl Explorer {
             Ok(run) => run,
             Err(exploration) => return Ok(exploration),
         };
-        let sampler = Sampler::new(&mut run.world, &mut run.checks, random, &limits);
+        let sampler = Sampler::new(&mut run.global, &mut run.checks, random, &limits);
         let sampled = sampler.run(random.executions, progress)?;
         let mut counts = run.counts();
-        counts.states = sampled.seen.map_or(0, |seen| seen.distinct);
+        counts.states = sampled.coverage.map_or(0, |seen| seen.distinct);
         counts.transitions = sampled.transitions;
         counts.executions = sampled.executions;
         if let Some(what) = sampled.unsupported {
             return Ok(run.exploration(Verdict::Unsupported(Box::new(what)), counts));
         }
         let verdict = match (sampled.violation, sampled.stopped) {
-            (Some(path), _) => run.smaller(path)?,
+            (Some(path), _) => run.shrunk_verdict(path)?,
             (None, Some(limit)) => Verdict::Incomplete(limit),
-            (None, None) => match run.vacuous(sampled.ends) {
-                Some(why) => Verdict::Vacuous(why),
+            (None, None) => match run.vacuity_reason(sampled.ends) {
+                Some(reason) => Verdict::Vacuous(reason),
                 None => {
                     let what = format!("{} {FOUND_NOTHING}", sampled.executions);
-                    Verdict::Incomplete(match sampled.seen {
+                    Verdict::Incomplete(match sampled.coverage {
                         Some(seen) => format!("{what}: {seen}"),
                         None => what,
                     })
@@ -539,34 +554,36 @@ impl Explorer {
     /// # Errors
     /// [`ExploreError::Schedule`] names the first event that is not possible; else see
     /// [`run`](Self::run).
-    pub fn replay(self, schedule: &Schedule) -> Result<Replayed, ExploreError> {
+    pub fn replay(self, schedule: &Schedule) -> Result<ReplayResult, ExploreError> {
         let choices: Vec<Choice> = schedule.events.iter().map(|event| event.choice).collect();
         match self.start()? {
-            Ok(mut run) => run.world.replay(&mut run.checks, &choices),
+            Ok(mut run) => run.global.replay(&mut run.checks, &choices),
             Err(exploration) => Ok(match exploration.verdict {
-                Verdict::Violated(violation) => Replayed {
+                Verdict::Violated(violation) => ReplayResult {
                     violation: Some((violation.property, violation.detail)),
-                    ..Replayed::default()
+                    ..ReplayResult::default()
                 },
                 Verdict::Unsupported(what) => return Err(ExploreError::Unsupported(*what)),
-                _ => Replayed::default(),
+                _ => ReplayResult::default(),
             }),
         }
     }
 
     /// Sets up and starts the processes. What is violated or not modelled before the first choice
     /// is a conclusion already.
-    pub(crate) fn start(mut self) -> Result<Result<Run, Exploration>, ExploreError> {
-        let conclude = |flaw, bounds| {
-            let verdict = match flaw {
-                Flaw::Error(error) => return Err(error),
-                Flaw::Unsupported(what) => Verdict::Unsupported(Box::new(what)),
-                Flaw::Violation { property, detail } => Verdict::Violated(Box::new(Violation {
-                    property,
-                    detail,
-                    schedule: Schedule::default(),
-                    matters: Vec::new(),
-                })),
+    pub(crate) fn start(mut self) -> Result<Result<ActiveExploration, Exploration>, ExploreError> {
+        let conclude = |abort, bounds| {
+            let verdict = match abort {
+                PathAbort::Error(error) => return Err(error),
+                PathAbort::Unsupported(what) => Verdict::Unsupported(Box::new(what)),
+                PathAbort::Violation { property, detail } => {
+                    Verdict::Violated(Box::new(Violation {
+                        property,
+                        detail,
+                        schedule: Schedule::default(),
+                        matters: Vec::new(),
+                    }))
+                }
             };
             Ok(Err(Exploration {
                 verdict,
@@ -575,48 +592,48 @@ impl Explorer {
             }))
         };
         for sql in &self.setup {
-            if let Err(flaw) = set_up(&mut self.db, sql) {
-                return conclude(flaw, self.bounds);
+            if let Err(abort) = run_setup(&mut self.db, sql) {
+                return conclude(abort, self.bounds);
             }
         }
-        let mut checks = Checks {
+        let mut checks = PropertyChecker {
             properties: self.properties,
             occurred: Vec::new(),
-            may_hang: self.may_hang,
+            allow_blocked_forever: self.allow_blocked_forever,
         };
         checks.prepare(&mut self.db);
         // SQLite has no server: the system frees the locks of a process that is gone.
-        let prompt = self.prompt_notice || self.db.dialect() == Dialect::Sqlite;
-        let world = World::new(self.db, &self.specs, &self.bounds, self.monitors, prompt);
+        let prompt = self.detect_crashes_immediately || self.db.dialect() == Dialect::Sqlite;
+        let global = GlobalState::new(self.db, &self.specs, &self.bounds, self.monitors, prompt);
         let granularity = self.granularity;
-        let started = world.and_then(|mut world| {
+        let started = global.and_then(|mut global| {
             // Only what the processes send pauses, not what prepares their sessions.
-            let set = world.db.set_granularity(granularity);
-            set.map_err(|error| Flaw::of_sql("the granularity".to_owned(), error))?;
-            world.memory = self.reductions.memory(self.broken);
-            world.no_leak = self.guarantees.contains(&Guarantee::NoLeak);
+            let set = global.db.set_granularity(granularity);
+            set.map_err(|error| PathAbort::from_sql_error("the granularity".to_owned(), error))?;
+            global.memo_mode = self.reductions.memo_mode(self.injected_bug);
+            global.no_leak = self.guarantees.contains(&Guarantee::NoLeak);
             let mut anomalies = self.guarantees.clone();
-            anomalies.retain(|wanted| Guarantee::ANOMALIES.contains(wanted));
+            anomalies.retain(|guarantee| Guarantee::ANOMALIES.contains(guarantee));
             if !anomalies.is_empty() {
-                world.history = Some(Box::new(History::new(&anomalies)));
-                world.detail = Detail::Rows;
+                global.history = Some(Box::new(History::new(&anomalies)));
+                global.trace_detail = TraceLevel::Rows;
             }
             if self.guarantees.contains(&Guarantee::Serializable) {
-                world.keep_logs();
+                global.enable_transaction_logs();
             }
-            world.start().map(|()| world)
+            global.start().map(|()| global)
         });
         match started {
-            Ok(world) => Ok(Ok(Run {
-                world,
+            Ok(global) => Ok(Ok(ActiveExploration {
+                global,
                 checks,
                 bounds: self.bounds,
                 contention_expected: self.contention_expected,
                 guarantees: self.guarantees,
                 reductions: self.reductions,
-                broken: self.broken,
+                injected_bug: self.injected_bug,
             })),
-            Err(flaw) => conclude(flaw, self.bounds),
+            Err(abort) => conclude(abort, self.bounds),
         }
     }
 }
@@ -639,7 +656,7 @@ impl Explorer {
     }
 
     /// Where statements give way.
-    pub fn present_granularity(&self) -> Granularity {
+    pub fn current_granularity(&self) -> Granularity {
         self.granularity
     }
 
@@ -649,8 +666,8 @@ impl Explorer {
     }
 }
 
-fn without_details(exploration: Exploration) -> Detailed {
-    Detailed {
+fn without_details(exploration: Exploration) -> DetailedExploration {
+    DetailedExploration {
         exploration,
         interleavings: None,
         rebuild_polls: 0,
@@ -659,43 +676,45 @@ fn without_details(exploration: Exploration) -> Detailed {
 }
 
 /// Runs a script in a session of its own.
-fn set_up(db: &mut BoxedEngine, sql: &str) -> Result<(), Flaw> {
+fn run_setup(db: &mut BoxedEngine, sql: &str) -> Result<(), PathAbort> {
     let session = db.connect(None);
     let error = match db.submit(session, &Request::Batch(sql.into())) {
-        Reached::Done(Answer::Batch(Ok(batch))) => batch.error,
-        Reached::Done(Answer::Batch(Err(error)) | Answer::Exec(Err(error))) => Some(error),
-        Reached::Done(Answer::Exec(Ok(_))) => None,
-        Reached::Waits | Reached::Pauses => Some(DbError::unsupported("a set-up that waits", None)),
+        Reached::Done(Response::Batch(Ok(batch))) => batch.error,
+        Reached::Done(Response::Batch(Err(error)) | Response::Exec(Err(error))) => Some(error),
+        Reached::Done(Response::Exec(Ok(_))) => None,
+        Reached::Blocked | Reached::Paused => {
+            Some(DbError::unsupported("a set-up that waits", None))
+        }
     };
-    if !db.is_gone(session) {
+    if !db.is_terminated(session) {
         db.terminate(session);
     }
     // What time has passed by itself does not count against the processes.
     let now = db.now_micros();
     db.set_now_micros(now);
     match error {
-        Some(error) => Err(Flaw::of_sql("the set-up".to_owned(), error)),
+        Some(error) => Err(PathAbort::from_sql_error("the set-up".to_owned(), error)),
         None => Ok(()),
     }
 }
 
 /// An exploration under way.
-pub(crate) struct Run {
-    pub(crate) world: World,
-    pub(crate) checks: Checks,
+pub(crate) struct ActiveExploration {
+    pub(crate) global: GlobalState,
+    pub(crate) checks: PropertyChecker,
     bounds: Bounds,
     contention_expected: bool,
     pub(crate) guarantees: Vec<Guarantee>,
     pub(crate) reductions: Reductions,
-    broken: Broken,
+    injected_bug: InjectedBug,
 }
 
-impl Run {
+impl ActiveExploration {
     pub(crate) fn counts(&self) -> Counts {
         Counts {
-            statements: self.world.statements,
-            waits: self.world.waits,
-            polls: self.world.tries.iter().map(|trie: &Trie| trie.polls).sum(),
+            statements: self.global.statements,
+            waits: self.global.waits,
+            polls: self.global.tries.iter().map(|trie: &Trie| trie.polls).sum(),
             ..Counts::default()
         }
     }
@@ -714,25 +733,25 @@ impl Run {
         limits: &Limits,
         progress: &mut OnProgress<'_>,
         detailed: bool,
-    ) -> Result<Detailed, ExploreError> {
-        let reducer = self.reducer(self.reductions, self.broken);
+    ) -> Result<DetailedExploration, ExploreError> {
+        let reducer = self.reducer(self.reductions, self.injected_bug);
         let reduced = reducer.is_some();
         // Without the graph of states, which only questions of detail and violations need.
         let quick = reduced || !detailed;
         let until = match quick {
-            true => Until::AnyViolation,
-            false => Until::SmallViolation,
+            true => StopCondition::AnyViolation,
+            false => StopCondition::SmallViolation,
         };
-        let search = Search::new(&mut self.world, &mut self.checks, limits, until, reducer);
+        let search = Search::new(&mut self.global, &mut self.checks, limits, until, reducer);
         let mut found = search.run(progress)?;
-        self.world.db.set_clock(Matters::Always);
+        self.global.db.set_clock_abstraction(Abstraction::Exact);
         if quick && !found.violations.is_empty() {
             // The smallest schedule may be among what was left out.
-            (self.world.statements, self.world.waits) = (0, 0);
-            self.world.db.set_row_order(Matters::Always);
+            (self.global.statements, self.global.waits) = (0, 0);
+            self.global.db.set_row_order(Abstraction::Exact);
             let witness = std::mem::take(&mut found.witness);
-            let until = Until::SmallViolation;
-            let search = Search::new(&mut self.world, &mut self.checks, limits, until, None);
+            let until = StopCondition::SmallViolation;
+            let search = Search::new(&mut self.global, &mut self.checks, limits, until, None);
             found = search.run(progress)?;
             if found.violations.is_empty() {
                 return self.conclude_witness(witness, &found);
@@ -741,7 +760,7 @@ impl Run {
         let complete =
             found.violations.is_empty() && found.unsupported.is_none() && found.stopped.is_none();
         let liveness = match complete {
-            true => self.liveness(limits, progress)?,
+            true => self.check_liveness(limits, progress)?,
             false => None,
         };
         let mut detailed = self.conclude_search(found, !quick)?;
@@ -752,61 +771,71 @@ impl Run {
     }
 
     /// What a search uses to leave things out.
-    fn reducer(&mut self, mut reductions: Reductions, broken: Broken) -> Option<Reducer> {
+    fn reducer(
+        &mut self,
+        mut reductions: Reductions,
+        injected_bug: InjectedBug,
+    ) -> Option<Reducer> {
         if reductions.row_order {
-            let order = match broken {
-                Broken::RowOrder => Matters::Never,
-                _ => Matters::IfSeen,
+            let order = match injected_bug {
+                InjectedBug::RowOrder => Abstraction::AlwaysUnsound,
+                _ => Abstraction::UntilObserved,
             };
-            self.world.db.set_row_order(order);
-            reductions.row_order = self.world.db.row_order() == order;
+            self.global.db.set_row_order(order);
+            reductions.row_order = self.global.db.row_order() == order;
         }
         // Histories have the times of their reads and writes; and a clock that stands never differs.
-        reductions.relative_times &= self.bounds.clock > 0 && !self.world.is_audited();
+        reductions.relative_times &= self.bounds.clock > 0 && !self.global.is_tracing();
         if reductions.relative_times {
-            self.world.db.set_clock(broken.clock());
-            reductions.relative_times = self.world.db.hides_clock();
+            self.global
+                .db
+                .set_clock_abstraction(injected_bug.clock_abstraction());
+            reductions.relative_times = self.global.db.uses_relative_time();
         }
-        if !self.world.db.footprints_are_shown() {
+        if !self.global.db.has_verified_footprints() {
             reductions.sleep_sets = false;
             reductions.invisible_steps = false;
         }
         let symmetry = match reductions.symmetry {
-            true => Symmetry::of(&self.world),
+            true => Symmetry::detect(&self.global),
             false => None,
         };
         reductions.symmetry = symmetry.is_some();
         let any = reductions.any();
-        any.then(|| Reducer::new(reductions, broken, symmetry))
+        any.then(|| Reducer::new(reductions, injected_bug, symmetry))
     }
 
     /// A violation whose smallest schedule was not found within the limits.
     fn conclude_witness(
         mut self,
         witness: Vec<Choice>,
-        found: &Found,
-    ) -> Result<Detailed, ExploreError> {
-        let verdict = self.smaller(witness)?;
+        found: &SearchResult,
+    ) -> Result<DetailedExploration, ExploreError> {
+        let verdict = self.shrunk_verdict(witness)?;
         let mut counts = self.counts();
         counts.states = found.states;
         counts.transitions = found.transitions;
         Ok(without_details(self.exploration(verdict, counts)))
     }
 
-    fn conclude_search(mut self, found: Found, detailed: bool) -> Result<Detailed, ExploreError> {
+    fn conclude_search(
+        mut self,
+        found: SearchResult,
+        detailed: bool,
+    ) -> Result<DetailedExploration, ExploreError> {
         let mut counts = self.counts();
         counts.states = found.states;
         counts.transitions = found.transitions;
         counts.terminal_states = found.terminal_states;
         let mut interleavings = None;
         let verdict = if !found.violations.is_empty() {
-            let world = &self.world;
+            let global = &self.global;
             let path = found.graph.smallest_path(
                 &found.violations,
-                |choice| world.process_of(choice),
-                world.actors.len(),
+                |choice| global.process_of(choice),
+                global.actors.len(),
             );
-            Verdict::Violated(Box::new(self.violated(&path)?))
+            Verdict::Violated(Box::new(self.counterexample(&path)?))
         } else if let Some(what) = found.unsupported {
             Verdict::Unsupported(Box::new(what))
         } else if let Some(limit) = found.stopped {
@@ -814,16 +843,21 @@ impl Run {
         } else {
             if detailed {
                 interleavings = found.graph.interleavings();
-                counts.interleavings = Some(found.graph.paths());
+                counts.interleavings = Some(found.graph.path_count());
             }
-            match self.vacuous(found.ends) {
-                Some(why) => Verdict::Vacuous(why),
+            match self.vacuity_reason(found.ends) {
+                Some(reason) => Verdict::Vacuous(reason),
                 None => Verdict::Holds,
             }
         };
-        let server_steps = self.world.db.remembered();
-        let rebuild_polls = self.world.tries.iter().map(|trie| trie.rebuild_polls).sum();
-        Ok(Detailed {
+        let server_steps = self.global.db.memo_stats();
+        let rebuild_polls = self
+            .global
+            .tries
+            .iter()
+            .map(|trie| trie.rebuild_polls)
+            .sum();
+        Ok(DetailedExploration {
             exploration: self.exploration(verdict, counts),
             interleavings,
             rebuild_polls,
@@ -832,8 +866,8 @@ impl Run {
     }
 
     /// Runs a violating path again and writes down what it did.
-    pub(crate) fn violated(&mut self, path: &[Choice]) -> Result<Violation, ExploreError> {
-        let replayed = self.world.replay(&mut self.checks, path)?;
+    pub(crate) fn counterexample(&mut self, path: &[Choice]) -> Result<Violation, ExploreError> {
+        let replayed = self.global.replay(&mut self.checks, path)?;
         let (property, detail) = replayed
             .violation
             .expect("a path to a violation violates again");
@@ -841,34 +875,38 @@ impl Run {
             property,
             detail,
             schedule: replayed.schedule,
-            matters: replayed.matters,
+            matters: replayed.relevant_events,
         })
     }
 
     /// Why the question was empty, if it was.
-    pub(crate) fn vacuous(&self, ends: u64) -> Option<String> {
+    pub(crate) fn vacuity_reason(&self, ends: u64) -> Option<String> {
         for (at, property) in self.checks.properties.iter().enumerate() {
-            if property.when == When::Sometimes && !self.checks.occurred[at] {
+            if property.kind == PropertyKind::Sometimes && !self.checks.occurred[at] {
                 return Some(format!("`{}` never happened", property.name));
             }
         }
-        for (at, monitor) in self.world.monitors.iter().enumerate() {
-            if monitor.must_happen() && !self.world.occurred[at] {
+        for (at, monitor) in self.global.monitors.iter().enumerate() {
+            if monitor.must_happen() && !self.global.occurred[at] {
                 return Some(format!("`{}` never happened", monitor.name()));
             }
         }
-        let asks_about_ends = self.checks.properties.iter().any(|p| p.when == When::AtEnd)
+        let asks_about_ends = self
+            .checks
+            .properties
+            .iter()
+            .any(|p| p.kind == PropertyKind::AtEnd)
             || self
-                .world
+                .global
                 .monitors
                 .iter()
-                .any(|monitor| monitor.judges_ends())
-            || self.world.serial.is_some()
-            || (self.world.no_leak && self.world.db.pool_size() > 0);
+                .any(|monitor| monitor.checks_end())
+            || self.global.serial.is_some()
+            || (self.global.no_leak && self.global.db.pool_size() > 0);
         if ends == 0 && asks_about_ends {
             return Some(NO_END.to_owned());
         }
-        if self.contention_expected && !self.world.contention.found {
+        if self.contention_expected && !self.global.contention.found {
             return Some("nothing contended".to_owned());
         }
         None
@@ -879,10 +917,10 @@ impl Run {
 pub(crate) const NO_END: &str = "no run came to its end within the bounds";
 
 /// Behind what is not modelled nothing is left out.
-fn without_what_is_not_modelled<T>(flaw: Flaw) -> Result<Option<T>, ExploreError> {
-    match flaw {
-        Flaw::Error(error) => Err(error),
-        Flaw::Unsupported(_) => Ok(None),
-        Flaw::Violation { .. } => unreachable!("a step that violates something ends its path"),
+fn ignore_unsupported<T>(abort: PathAbort) -> Result<Option<T>, ExploreError> {
+    match abort {
+        PathAbort::Error(error) => Err(error),
+        PathAbort::Unsupported(_) => Ok(None),
+        PathAbort::Violation { .. } => unreachable!("a step that violates something ends its path"),
     }
 }

@@ -38,15 +38,17 @@ mod state;
 pub mod toy;
 
 pub use error::ExploreError;
-pub use explorer::{Detailed, Explorer};
-pub use program::{Control, Ending, Failure, ProcessSpec, StepEnding, Worker};
-pub use property::monitor::{Inspect, Monitor, NoDeadlock, Remark, Seen, Watch, What};
-pub use reduction::reduce::{Broken, Reductions};
+pub use explorer::{DetailedExploration, Explorer};
+pub use program::{Control, Failure, ProcessResult, ProcessSpec, StepResult, Worker};
+pub use property::monitor::{
+    CommittedState, FnMonitor, Monitor, MonitorResult, NoDeadlock, Observation, ObservationKind,
+};
+pub use reduction::reduce::{InjectedBug, Reductions};
 pub use search::checkpointed::Checkpoints;
 pub use search::dfs::{OnProgress, Progress};
 pub use search::random::Random;
-pub use search::replay::Replayed;
+pub use search::replay::ReplayResult;
 pub use search::strategy::Strategy;
-pub use selfcheck::fingerprint::Confusion;
+pub use selfcheck::fingerprint::FalseMerge;
 pub use selfcheck::independence::Dependence;
-pub use selfcheck::outcomes::Survey;
+pub use selfcheck::outcomes::OutcomeSet;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use rowlock_model::{Host, Isolation};
 
-use crate::runtime::{Finish, Program, SimHost, SimSession, Start};
+use crate::runtime::{Completion, Program, SimHost, SimSession, Start};
 
 /// What one process is given to work with.
 #[derive(Debug)]
@@ -51,25 +51,25 @@ pub enum Control<L> {
 }
 
 /// What a process may return: `()`, or a `Result` whose error means that the process failed.
-pub trait Ending {
+pub trait ProcessResult {
     /// The error text, if the process failed.
     fn failure(self) -> Option<String>;
 }
 
-impl Ending for () {
+impl ProcessResult for () {
     fn failure(self) -> Option<String> {
         None
     }
 }
 
-impl<T, E: Debug> Ending for Result<T, E> {
+impl<T, E: Debug> ProcessResult for Result<T, E> {
     fn failure(self) -> Option<String> {
         self.err().map(|error| format!("{error:?}"))
     }
 }
 
 /// What a step function may return: a [`Control`], or a `Result` with one.
-pub trait StepEnding<L> {
+pub trait StepResult<L> {
     /// The control, or why there is none.
     fn control(self) -> Result<Control<L>, Failure>;
 }
@@ -88,13 +88,13 @@ pub enum Failure {
     },
 }
 
-impl<L> StepEnding<L> for Control<L> {
+impl<L> StepResult<L> for Control<L> {
     fn control(self) -> Result<Control<L>, Failure> {
         Ok(self)
     }
 }
 
-impl<L, E: Debug> StepEnding<L> for Result<Control<L>, E> {
+impl<L, E: Debug> StepResult<L> for Result<Control<L>, E> {
     fn control(self) -> Result<Control<L>, Failure> {
         self.map_err(|error| Failure::Failed(format!("{error:?}")))
     }
@@ -133,7 +133,7 @@ impl Debug for ProcessSpec {
 }
 
 impl ProcessSpec {
-    fn with(name: impl Into<String>, repeats: bool, start: Rc<Start>) -> ProcessSpec {
+    fn from_start(name: impl Into<String>, repeats: bool, start: Rc<Start>) -> ProcessSpec {
         ProcessSpec {
             name: name.into(),
             count: 1,
@@ -152,17 +152,17 @@ impl ProcessSpec {
     where
         F: Fn(Worker) -> Fut + 'static,
         Fut: Future + 'static,
-        Fut::Output: Ending,
+        Fut::Output: ProcessResult,
     {
-        ProcessSpec::with(
+        ProcessSpec::from_start(
             name,
             false,
             Rc::new(move |host, sessions, _| {
                 let main = main(Worker { host, sessions });
                 Box::pin(async move {
                     match main.await.failure() {
-                        Some(error) => Finish::Failed(error),
-                        None => Finish::Done,
+                        Some(error) => Completion::Failed(error),
+                        None => Completion::Done,
                     }
                 })
             }),
@@ -176,10 +176,10 @@ impl ProcessSpec {
         L: Clone + Eq + Hash + Debug + 'static,
         F: Fn(Worker, L) -> Fut + 'static,
         Fut: Future + 'static,
-        Fut::Output: StepEnding<L>,
+        Fut::Output: StepResult<L>,
     {
-        let locals = Rc::new(RefCell::new(Locals::new(local)));
-        ProcessSpec::with(
+        let locals = Rc::new(RefCell::new(LocalStates::new(local)));
+        ProcessSpec::from_start(
             name,
             true,
             Rc::new(move |host, sessions, number| {
@@ -189,11 +189,11 @@ impl ProcessSpec {
                 Box::pin(async move {
                     match round.await.control() {
                         Ok(Control::Again(local)) => {
-                            Finish::Again(locals.borrow_mut().number(local))
+                            Completion::Again(locals.borrow_mut().intern(local))
                         }
-                        Ok(Control::Done) => Finish::Done,
-                        Err(Failure::Failed(error)) => Finish::Failed(error),
-                        Err(Failure::Text { message, span }) => Finish::Text(message, span),
+                        Ok(Control::Done) => Completion::Done,
+                        Err(Failure::Failed(error)) => Completion::Failed(error),
+                        Err(Failure::Text { message, span }) => Completion::Text(message, span),
                     }
                 })
             }),
@@ -246,22 +246,22 @@ impl ProcessSpec {
 }
 
 /// Local states by number, in the order in which they were first seen.
-struct Locals<L> {
+struct LocalStates<L> {
     list: Vec<L>,
-    numbers: HashMap<L, u32>,
+    ids: HashMap<L, u32>,
 }
 
-impl<L: Clone + Eq + Hash> Locals<L> {
-    fn new(first: L) -> Locals<L> {
-        Locals {
-            numbers: HashMap::from([(first.clone(), 0)]),
+impl<L: Clone + Eq + Hash> LocalStates<L> {
+    fn new(first: L) -> LocalStates<L> {
+        LocalStates {
+            ids: HashMap::from([(first.clone(), 0)]),
             list: vec![first],
         }
     }
 
-    fn number(&mut self, local: L) -> u32 {
+    fn intern(&mut self, local: L) -> u32 {
         let next = self.list.len() as u32;
-        let number = *self.numbers.entry(local.clone()).or_insert(next);
+        let number = *self.ids.entry(local.clone()).or_insert(next);
         if number == next {
             self.list.push(local);
         }

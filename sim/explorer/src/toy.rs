@@ -16,25 +16,26 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::database::Abstraction;
 use rowlock_engine::database::Audit;
 use rowlock_engine::database::Backtrack;
 use rowlock_engine::database::Configure;
-use rowlock_engine::database::Matters;
-use rowlock_engine::database::Memory;
+use rowlock_engine::database::MemoMode;
 use rowlock_engine::database::Pause;
 use rowlock_engine::database::Reduce;
-use rowlock_engine::trace::Chance;
 use rowlock_engine::trace::Tracer;
+use rowlock_engine::trace::VolatileInputs;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{
-    Batch, Column, DbError, Dialect, Isolation, Reply, Row, Session, TransactionStatus, Value,
+    BatchResult, Column, DbError, Dialect, Isolation, QueryResult, Row, Session, TransactionStatus,
+    Value,
 };
 
 use crate::{Control, Worker};
 use rowlock_engine::database::{
-    Answer, Database, Footprint, Internal, Mark, Progress, Renaming, Request, StatementId,
-    Submitted, Wait,
+    Database, Footprint, Mark, Progress, Renaming, Request, Response, ServerEvent, StatementId,
+    SubmitResult, Wait,
 };
 
 /// A seeded error of the toy.
@@ -55,7 +56,7 @@ pub enum Mutant {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum State {
+enum JobState {
     Pending,
     Running,
     Done,
@@ -66,7 +67,7 @@ enum State {
 // Copied as one word.
 #[repr(align(4))]
 struct Job {
-    state: State,
+    state: JobState,
     owner: u8,
     lock: u8,
 }
@@ -80,7 +81,7 @@ struct Client {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Old {
+enum UndoEntry {
     Job(u8, Job),
     Client(u8, Client),
     Connected,
@@ -109,11 +110,11 @@ pub struct Toy {
     now_micros: i64,
     version: u64,
     versions: u64,
-    journal: Vec<Old>,
+    journal: Vec<UndoEntry>,
     mutant: Mutant,
     texts: Vec<Arc<str>>,
     /// Every answer that is no error: see [`NONE`] and what follows, then the rows by number.
-    answers: Vec<Reply>,
+    responses: Vec<QueryResult>,
     /// Rows read and written since the footprint was begun, a bit each.
     read: u64,
     written: u64,
@@ -131,22 +132,22 @@ impl Toy {
             name: "row".into(),
             type_name: "int8".into(),
         }]);
-        let select = |rows: Arc<[Row]>| Reply {
+        let select = |rows: Arc<[Row]>| QueryResult {
             columns: Arc::clone(&columns),
             rows,
             tag: "SELECT".into(),
-            ..Reply::default()
+            ..QueryResult::default()
         };
-        let update = |affected| Reply {
+        let update = |affected| QueryResult {
             affected,
             tag: "UPDATE".into(),
-            ..Reply::default()
+            ..QueryResult::default()
         };
         let row = |number| Arc::from([Value::Int(i64::from(number))]);
         Toy {
             jobs: vec![
                 Job {
-                    state: State::Pending,
+                    state: JobState::Pending,
                     owner: 0,
                     lock: 0,
                 };
@@ -159,11 +160,11 @@ impl Toy {
             journal: Vec::new(),
             mutant: Mutant::None,
             texts: TEXTS.map(Arc::from).to_vec(),
-            answers: [
+            responses: [
                 select(Arc::new([])),
                 update(1),
                 update(0),
-                Reply::tag("COMMIT"),
+                QueryResult::tag("COMMIT"),
             ]
             .into_iter()
             .chain((0..jobs).map(|n| select(Arc::new([row(n)]))))
@@ -185,62 +186,63 @@ impl Toy {
 
     #[inline]
     fn set_job(&mut self, at: usize, new: Job) {
-        self.journal.push(Old::Job(at as u8, self.jobs[at]));
+        self.journal.push(UndoEntry::Job(at as u8, self.jobs[at]));
         self.put_job(at, new);
         self.written |= 1 << at;
     }
 
     #[inline]
     fn set_client(&mut self, at: usize, new: Client) {
-        self.journal.push(Old::Client(at as u8, self.clients[at]));
+        self.journal
+            .push(UndoEntry::Client(at as u8, self.clients[at]));
         self.put_client(at, new);
     }
 
     #[inline]
     fn put_job(&mut self, at: usize, new: Job) {
         let old = std::mem::replace(&mut self.jobs[at], new);
-        self.hash = plus(self.hash, new.number() - old.number(), self.job_factors[at]);
+        self.hash = mul_add(self.hash, new.encode() - old.encode(), self.job_factors[at]);
     }
 
     #[inline]
     fn put_client(&mut self, at: usize, new: Client) {
         let old = std::mem::replace(&mut self.clients[at], new);
-        self.hash = plus(
+        self.hash = mul_add(
             self.hash,
-            new.number() - old.number(),
+            new.encode() - old.encode(),
             self.client_factors[at],
         );
     }
 
     /// The answer itself, for who does not know it by number.
-    fn spelled_out(&self, submitted: Submitted) -> Progress {
+    fn materialize(&self, submitted: SubmitResult) -> Progress {
         match submitted {
-            Submitted::Known(number) => Progress::Done(self.known_answer(number)),
-            Submitted::Other(progress) => progress,
+            SubmitResult::Interned(number) => Progress::Done(self.interned_response(number)),
+            SubmitResult::Other(progress) => progress,
         }
     }
 
     #[inline]
     fn publish(&mut self) {
-        self.journal.push(Old::Version(self.version));
+        self.journal.push(UndoEntry::Version(self.version));
         self.versions += 1;
         self.version = self.versions;
     }
 
-    fn claim(&mut self, me: u8) -> Submitted {
-        let free = |job: &Job| job.state == State::Pending;
+    fn claim(&mut self, me: u8) -> SubmitResult {
+        let free = |job: &Job| job.state == JobState::Pending;
         let wanted = match self.mutant {
             Mutant::ClaimIgnoresLocks | Mutant::ClaimWaits => self.jobs.iter().position(free),
             _ => self.jobs.iter().position(|job| free(job) && job.lock == 0),
         };
         self.read |= (2 << wanted.unwrap_or(self.jobs.len() - 1)) - 1;
         let Some(at) = wanted else {
-            return Submitted::Known(NONE);
+            return SubmitResult::Interned(NONE);
         };
         let at = self.wait_or_lock(at, me);
         match at {
-            Some(at) => Submitted::Known(FIRST_ROW + at as u32),
-            None => Submitted::Other(Progress::Waits),
+            Some(at) => SubmitResult::Interned(FIRST_ROW + at as u32),
+            None => SubmitResult::Other(Progress::Blocked),
         }
     }
 
@@ -264,12 +266,12 @@ impl Toy {
     }
 
     #[inline]
-    fn exec(&mut self, session: SessionId, statement: StatementId, args: &[Value]) -> Submitted {
+    fn exec(&mut self, session: SessionId, statement: StatementId, args: &[Value]) -> SubmitResult {
         let me = session.0 + 1;
         let row = || args.first().and_then(Value::as_int).unwrap_or(0) as usize;
         match statement.0 {
             CLAIM => self.claim(me),
-            UPDATE => Submitted::Known(ONE),
+            UPDATE => SubmitResult::Interned(ONE),
             COMMIT => {
                 if self.mutant == Mutant::ClaimIgnoresLocks {
                     // Others may have taken what was locked: whose it is counts.
@@ -277,7 +279,7 @@ impl Toy {
                 }
                 for at in 0..self.jobs.len() {
                     if self.jobs[at].lock == me {
-                        let state = State::Running;
+                        let state = JobState::Running;
                         self.set_job(
                             at,
                             Job {
@@ -289,7 +291,7 @@ impl Toy {
                         self.publish();
                     }
                 }
-                Submitted::Known(COMMITTED)
+                SubmitResult::Interned(COMMITTED)
             }
             DONE => {
                 let at = row();
@@ -297,22 +299,22 @@ impl Toy {
                 let job = self.jobs[at];
                 let everyone = [Mutant::DoneWithoutOwner, Mutant::EndHidesOwners];
                 let mine = job.owner == me || everyone.contains(&self.mutant);
-                if mine && job.state == State::Running {
+                if mine && job.state == JobState::Running {
                     self.set_job(
                         at,
                         Job {
-                            state: State::Done,
+                            state: JobState::Done,
                             owner: 0,
                             ..job
                         },
                     );
                     self.publish();
-                    Submitted::Known(ONE)
+                    SubmitResult::Interned(ONE)
                 } else {
-                    Submitted::Known(ZERO)
+                    SubmitResult::Interned(ZERO)
                 }
             }
-            other => Submitted::Other(Progress::Done(Answer::Exec(Err(DbError::postgres(
+            other => SubmitResult::Other(Progress::Done(Response::Exec(Err(DbError::postgres(
                 "42601",
                 format!("syntax error at or near \"{}\"", self.texts[other as usize]),
             ))))),
@@ -322,14 +324,14 @@ impl Toy {
 
 impl Job {
     /// 0 at the beginning.
-    fn number(self) -> i64 {
+    fn encode(self) -> i64 {
         self.state as i64 | i64::from(self.owner) << 8 | i64::from(self.lock) << 16
     }
 }
 
 impl Client {
     /// Never 0, which is a session that was not opened.
-    fn number(self) -> i64 {
+    fn encode(self) -> i64 {
         1 + (i64::from(self.gone) | i64::from(self.waits_for) << 8)
     }
 }
@@ -340,7 +342,7 @@ fn factor(kind: u64, at: usize) -> u128 {
 }
 
 /// `sum + number * factor`.
-fn plus(sum: u128, number: i64, factor: u128) -> u128 {
+fn mul_add(sum: u128, number: i64, factor: u128) -> u128 {
     sum.wrapping_add(factor.wrapping_mul(number as u128))
 }
 
@@ -350,23 +352,23 @@ impl Database for Toy {
     }
 
     fn connect(&mut self, _: Option<Isolation>) -> SessionId {
-        self.journal.push(Old::Connected);
+        self.journal.push(UndoEntry::Connected);
         let at = self.clients.len();
         self.clients.push(Client::default());
         self.client_factors.push(factor(2, at));
-        self.hash = plus(
+        self.hash = mul_add(
             self.hash,
-            self.clients[at].number(),
+            self.clients[at].encode(),
             self.client_factors[at],
         );
         SessionId(at as u8)
     }
 
-    fn name_client(&mut self, _session: SessionId, _name: &str) {}
+    fn set_client_name(&mut self, _session: SessionId, _name: &str) {}
 
     fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
         let session = self.connect(isolation);
-        self.name_client(session, name);
+        self.set_client_name(session, name);
         session
     }
 
@@ -384,18 +386,18 @@ impl Database for Toy {
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
-        let submitted = self.submit_numbered(session, request);
-        self.spelled_out(submitted)
+        let submitted = self.submit_interned(session, request);
+        self.materialize(submitted)
     }
 
-    fn internal(&mut self, event: Internal) -> Progress {
+    fn apply_event(&mut self, event: ServerEvent) -> Progress {
         match event {
-            Internal::Expire(session) => {
+            ServerEvent::Expire(session) => {
                 let owner = session.0 + 1;
                 for at in 0..self.jobs.len() {
                     let job = self.jobs[at];
-                    if job.owner == owner && job.state == State::Running && job.lock == 0 {
-                        let state = State::Pending;
+                    if job.owner == owner && job.state == JobState::Running && job.lock == 0 {
+                        let state = JobState::Pending;
                         self.set_job(
                             at,
                             Job {
@@ -407,10 +409,10 @@ impl Database for Toy {
                         self.publish();
                     }
                 }
-                self.spelled_out(Submitted::Known(ZERO))
+                self.materialize(SubmitResult::Interned(ZERO))
             }
-            Internal::Continue(_) | Internal::Route(..) => unreachable!("nothing pauses"),
-            Internal::Resume(session) => {
+            ServerEvent::Continue(_) | ServerEvent::Route(..) => unreachable!("nothing pauses"),
+            ServerEvent::Resume(session) => {
                 let at = usize::from(session.0);
                 let client = self.clients[at];
                 self.set_client(
@@ -421,13 +423,13 @@ impl Database for Toy {
                     },
                 );
                 let claimed = self.claim(session.0 + 1);
-                self.spelled_out(claimed)
+                self.materialize(claimed)
             }
-            Internal::Deadlock(_) => unreachable!("one lock at a time makes no deadlock"),
+            ServerEvent::Deadlock(_) => unreachable!("one lock at a time makes no deadlock"),
         }
     }
 
-    fn pending(&self, out: &mut Vec<Internal>) {
+    fn pending(&self, out: &mut Vec<ServerEvent>) {
         let is_plain = |client: &Client| !client.gone && client.waits_for == 0;
         for (at, client) in self.clients.iter().enumerate() {
             if is_plain(client) {
@@ -435,13 +437,13 @@ impl Database for Toy {
             }
             let session = SessionId(at as u8);
             let stale = |job: &Job| {
-                job.owner == session.0 + 1 && job.state == State::Running && job.lock == 0
+                job.owner == session.0 + 1 && job.state == JobState::Running && job.lock == 0
             };
             if client.gone && self.jobs.iter().any(stale) {
-                out.push(Internal::Expire(session));
+                out.push(ServerEvent::Expire(session));
             }
             if client.waits_for > 0 && self.jobs[usize::from(client.waits_for) - 1].lock == 0 {
-                out.push(Internal::Resume(session));
+                out.push(ServerEvent::Resume(session));
             }
         }
         out.sort_unstable();
@@ -472,7 +474,7 @@ impl Database for Toy {
     }
 
     #[inline]
-    fn is_gone(&self, session: SessionId) -> bool {
+    fn is_terminated(&self, session: SessionId) -> bool {
         self.clients[usize::from(session.0)].gone
     }
 
@@ -509,7 +511,7 @@ impl Database for Toy {
     }
 
     fn set_now_micros(&mut self, now_micros: i64) {
-        self.journal.push(Old::Now(self.now_micros));
+        self.journal.push(UndoEntry::Now(self.now_micros));
         self.now_micros = now_micros;
         self.publish();
     }
@@ -522,7 +524,7 @@ impl Database for Toy {
 }
 
 impl Configure for Toy {
-    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+    fn set_pool_size(&mut self, size: u8) -> Result<(), DbError> {
         match size {
             0 => Ok(()),
             _ => Err(DbError::unsupported(
@@ -536,13 +538,13 @@ impl Configure for Toy {
         0
     }
 
-    fn count_found_rows(&mut self, _found_rows: bool) {}
+    fn set_found_rows(&mut self, _found_rows: bool) {}
 
     fn counts_found_rows(&self) -> bool {
         false
     }
 
-    fn keep_views(&mut self) {}
+    fn enable_system_views(&mut self) {}
 
     fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
         match granularity {
@@ -560,11 +562,11 @@ impl Audit for Toy {
         false
     }
 
-    fn leftovers(&self, _session: SessionId) -> Vec<String> {
+    fn held_resources(&self, _session: SessionId) -> Vec<String> {
         Vec::new()
     }
 
-    fn left_in_pool(&self) -> Vec<String> {
+    fn pool_held_resources(&self) -> Vec<String> {
         Vec::new()
     }
 
@@ -576,15 +578,15 @@ impl Audit for Toy {
         None
     }
 
-    fn repeat(&mut self, _session: SessionId, _chance: Chance) {}
+    fn replay_inputs(&mut self, _session: SessionId, _chance: VolatileInputs) {}
 
     /// `running` returns the rows that are running, with their owners; `pending` and `done` the
     /// rows in that state.
     fn query(&mut self, query: StatementId, _: &[Value]) -> Result<Vec<Row>, DbError> {
         let state = match &*self.texts[query.0 as usize] {
-            "running" => State::Running,
-            "pending" => State::Pending,
-            "done" => State::Done,
+            "running" => JobState::Running,
+            "pending" => JobState::Pending,
+            "done" => JobState::Done,
             other => {
                 let message = format!("syntax error at or near \"{other}\"");
                 return Err(DbError::postgres("42601", message));
@@ -600,7 +602,7 @@ impl Audit for Toy {
             .collect())
     }
 
-    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+    fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         self.query(query, args)
     }
 
@@ -619,17 +621,17 @@ impl Backtrack for Toy {
     fn undo_to(&mut self, mark: Mark) {
         while self.journal.len() > mark.0 {
             match self.journal.pop() {
-                Some(Old::Job(at, old)) => self.put_job(usize::from(at), old),
-                Some(Old::Client(at, old)) => self.put_client(usize::from(at), old),
-                Some(Old::Connected) => {
+                Some(UndoEntry::Job(at, old)) => self.put_job(usize::from(at), old),
+                Some(UndoEntry::Client(at, old)) => self.put_client(usize::from(at), old),
+                Some(UndoEntry::Connected) => {
                     if let Some((client, factor)) =
                         self.clients.pop().zip(self.client_factors.pop())
                     {
-                        self.hash = plus(self.hash, -client.number(), factor);
+                        self.hash = mul_add(self.hash, -client.encode(), factor);
                     }
                 }
-                Some(Old::Now(old)) => self.now_micros = old,
-                Some(Old::Version(old)) => self.version = old,
+                Some(UndoEntry::Now(old)) => self.now_micros = old,
+                Some(UndoEntry::Version(old)) => self.version = old,
                 None => {}
             }
         }
@@ -639,7 +641,7 @@ impl Backtrack for Toy {
         self.hash
     }
 
-    fn parts(&self) -> Vec<(u128, String)> {
+    fn fingerprint_parts(&self) -> Vec<(u128, String)> {
         Vec::new()
     }
 
@@ -647,7 +649,7 @@ impl Backtrack for Toy {
         format!("the object {name:#x}")
     }
 
-    fn numbering(&self) -> u64 {
+    fn next_object_ids(&self) -> u64 {
         0
     }
 
@@ -685,26 +687,26 @@ impl Backtrack for Toy {
 }
 
 impl Reduce for Toy {
-    fn footprints_are_shown(&self) -> bool {
+    fn has_verified_footprints(&self) -> bool {
         // By `tests/reductions`.
         true
     }
 
-    fn set_row_order(&mut self, _order: Matters) {}
+    fn set_row_order(&mut self, _order: Abstraction) {}
 
-    fn row_order(&self) -> Matters {
-        Matters::Always
+    fn row_order(&self) -> Abstraction {
+        Abstraction::Exact
     }
 
-    fn set_clock(&mut self, _clock: Matters) {}
+    fn set_clock_abstraction(&mut self, _clock: Abstraction) {}
 
-    fn clock(&self) -> Matters {
-        Matters::Always
+    fn clock_abstraction(&self) -> Abstraction {
+        Abstraction::Exact
     }
 
-    fn show_clock(&mut self) {}
+    fn mark_clock_observed(&mut self) {}
 
-    fn hides_clock(&self) -> bool {
+    fn uses_relative_time(&self) -> bool {
         false
     }
 
@@ -720,29 +722,29 @@ impl Reduce for Toy {
                 lock: new(job.lock),
                 ..*job
             };
-            sum = plus(sum, renamed.number(), *factor);
+            sum = mul_add(sum, renamed.encode(), *factor);
         }
         for (client, new) in self.clients.iter().zip(&renaming.sessions) {
-            sum = plus(sum, client.number(), self.client_factors[usize::from(*new)]);
+            sum = mul_add(sum, client.encode(), self.client_factors[usize::from(*new)]);
         }
         Some(sum)
     }
 
-    fn session_colour(&mut self, session: SessionId, _: &Renaming) -> u128 {
+    fn session_color(&mut self, session: SessionId, _: &Renaming) -> u128 {
         let me = session.0 + 1;
         let client = self.clients[usize::from(session.0)];
-        let mut sum = plus(0, client.number(), self.client_factors[0]);
+        let mut sum = mul_add(0, client.encode(), self.client_factors[0]);
         for (job, factor) in self.jobs.iter().zip(&self.job_factors) {
             let (owner, lock) = (u8::from(job.owner == me), u8::from(job.lock == me));
             if owner + lock > 0 {
-                sum = plus(
+                sum = mul_add(
                     sum,
                     Job {
                         owner,
                         lock,
                         ..*job
                     }
-                    .number(),
+                    .encode(),
                     *factor,
                 );
             }
@@ -750,7 +752,7 @@ impl Reduce for Toy {
         sum
     }
 
-    fn shows_sessions(&self) -> bool {
+    fn exposes_session_ids(&self) -> bool {
         // Rows with their owners are shown to properties only, which hold for all or for none.
         false
     }
@@ -759,32 +761,34 @@ impl Reduce for Toy {
         false
     }
 
-    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
+    fn set_memo_mode(&mut self, _memory: MemoMode, _sessions: u8) {}
 
-    fn remembered(&self) -> (u64, u64) {
+    fn memo_stats(&self) -> (u64, u64) {
         (0, 0)
     }
 
     #[inline]
-    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
+    fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
         assert!(!self.is_busy(session), "session {} is busy", session.0);
         match request {
-            Request::Exec(..) if self.is_gone(session) => {
+            Request::Exec(..) if self.is_terminated(session) => {
                 let message = "terminating connection due to administrator command";
                 let error = DbError::postgres("57P01", message);
-                Submitted::Other(Progress::Done(Answer::Exec(Err(error))))
+                SubmitResult::Other(Progress::Done(Response::Exec(Err(error))))
             }
             Request::Exec(statement, args) => self.exec(session, *statement, args),
-            Request::Batch(_) => Submitted::Other(Progress::Done(Answer::Batch(Ok(Batch {
-                replies: Vec::new(),
-                error: Some(DbError::unsupported("a script", Some(0))),
-                status: TransactionStatus::Idle,
-            })))),
+            Request::Batch(_) => {
+                SubmitResult::Other(Progress::Done(Response::Batch(Ok(BatchResult {
+                    replies: Vec::new(),
+                    error: Some(DbError::unsupported("a script", Some(0))),
+                    status: TransactionStatus::Idle,
+                }))))
+            }
         }
     }
 
-    fn known_answer(&self, number: u32) -> Answer {
-        Answer::Exec(Ok(self.answers[number as usize].clone()))
+    fn interned_response(&self, number: u32) -> Response {
+        Response::Exec(Ok(self.responses[number as usize].clone()))
     }
 }
 
@@ -815,14 +819,16 @@ pub async fn looping_worker(mut worker: Worker) -> Result<(), DbError> {
 /// # Errors
 /// What the database answered.
 pub async fn work_once(session: &mut impl Session) -> Result<Option<Value>, DbError> {
-    let claimed = session.exec("claim", &[]).await?;
+    let claimed = session.execute("claim", &[]).await?;
     let Some(row) = claimed.scalar().cloned() else {
         return Ok(None);
     };
     session
-        .exec("update $1", std::slice::from_ref(&row))
+        .execute("update $1", std::slice::from_ref(&row))
         .await?;
-    session.exec("commit", &[]).await?;
-    session.exec("done $1", std::slice::from_ref(&row)).await?;
+    session.execute("commit", &[]).await?;
+    session
+        .execute("done $1", std::slice::from_ref(&row))
+        .await?;
     Ok(Some(row))
 }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use rowlock_model::TransactionStatus;
 use rowlock_model::schedule::SessionId;
 
-use crate::InnoDb;
+use crate::MySql;
 use crate::lock::global_read::GLOBAL;
 use rowlock_engine::database::StatementId;
 
-impl InnoDb {
+impl MySql {
     /// The text of a prepared statement.
-    pub(super) fn text_of(&self, statement: StatementId) -> Arc<str> {
+    pub(super) fn statement_text(&self, statement: StatementId) -> Arc<str> {
         Arc::clone(&self.texts[statement.0 as usize])
     }
 
@@ -21,27 +21,27 @@ impl InnoDb {
     }
 
     /// An open transaction, locks of `GET_LOCK`, `LOCK TABLES` and `FLUSH TABLES`.
-    pub(super) fn kept_by(&self, session: SessionId) -> Vec<String> {
-        let mut kept = Vec::new();
+    pub(super) fn resources_held_by(&self, session: SessionId) -> Vec<String> {
+        let mut held = Vec::new();
         if self.is_in_transaction(session) {
-            kept.push("an open transaction".to_owned());
+            held.push("an open transaction".to_owned());
         }
         let locks = self.store.user_locks().iter();
         for (name, _, _) in locks.filter(|(_, by, granted)| *by == session && *granted) {
-            kept.push(format!("the lock '{name}'"));
+            held.push(format!("the lock '{name}'"));
         }
         for name in self.store.session(session).locked_tables.keys() {
-            kept.push(format!("LOCK TABLES on {name}"));
+            held.push(format!("LOCK TABLES on {name}"));
         }
         if self.store.has_read_lock(session, GLOBAL) {
-            kept.push("FLUSH TABLES WITH READ LOCK".to_owned());
+            held.push("FLUSH TABLES WITH READ LOCK".to_owned());
         }
-        kept
+        held
     }
 
     /// The stored tables that everybody sees.
     pub(super) fn user_tables(&self) -> Vec<String> {
-        let tables = self.store.schema().by_name();
+        let tables = self.store.schema().tables_by_name();
         tables
             .filter(|shape| !shape.table.temporary)
             .map(|shape| format!("`{}`", shape.table.name.replace('`', "``")))

@@ -3,41 +3,41 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::Abstraction;
 use rowlock_engine::database::Audit;
 use rowlock_engine::database::Backtrack;
 use rowlock_engine::database::Configure;
-use rowlock_engine::database::Matters;
-use rowlock_engine::database::Memory;
+use rowlock_engine::database::MemoMode;
 use rowlock_engine::database::Reduce;
-use rowlock_engine::database::Submitted;
+use rowlock_engine::database::SubmitResult;
 use rowlock_engine::database::query_committed;
 use rowlock_model::Row;
 use rowlock_model::schedule::{Granularity, SessionId};
-use rowlock_model::{Batch, DbError, Dialect, Isolation, Reply, Value};
+use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Value};
 use rustc_hash::FxHashMap;
 
 use crate::Store;
 use crate::errors;
-use crate::flavor::Flavour;
+use crate::flavor::Flavor;
 use crate::lock::ListedLock;
-use crate::session::state::{Diagnostic, Flight, SessionState, Told, Waiting};
-use crate::session::statement::{Halt, Parsed};
-use crate::storage::journal::Run;
+use crate::session::state::{Diagnostic, InfoMessage, PendingRequest, SessionState, WaitReason};
+use crate::session::statement::{Interrupt, ParsedStatement};
+use crate::storage::journal::StatementJournal;
 use crate::storage::object::name;
 use rowlock_engine::database::{
-    Answer, Database, Footprint, Internal, Mark, Pause, Progress, Renaming, Request, StatementId,
-    Wait,
+    Database, Footprint, Mark, Pause, Progress, Renaming, Request, Response, ServerEvent,
+    StatementId, Wait,
 };
-use rowlock_engine::trace::{Chance, Tracer};
+use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_sql_mysql_sqlite::parse;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 /// What a text was parsed to: its statements up to the first syntax error, and that error.
-pub(super) type Script = Rc<[Result<Rc<Parsed>, DbError>]>;
+pub(super) type Script = Rc<[Result<Rc<ParsedStatement>, DbError>]>;
 
 /// A simulated MySQL or MariaDB server with one database.
 #[derive(Clone, Debug)]
-pub struct InnoDb {
+pub struct MySql {
     pub(super) store: Store,
     /// Prepared texts; they are no part of the state.
     prepared: Vec<Script>,
@@ -46,7 +46,7 @@ pub struct InnoDb {
     ids: FxHashMap<Arc<str>, StatementId>,
     scripts: FxHashMap<Arc<str>, Script>,
     /// New sessions count matched rows; the same for a whole exploration.
-    counts_found: bool,
+    reports_found_rows: bool,
 }
 
 /// Where the clock of a new server stands: 2030-01-01 00:00:00 UTC.
@@ -55,7 +55,7 @@ const START_MICROS: i64 = 1_893_456_000_000_000;
 /// Whether a text may look at views of the whole server, tell sessions apart by their numbers, or reach
 /// into another session. May be wrong in one direction only: with a text that merely looks so, every
 /// order is tried.
-pub(super) fn shows_views(sql: &str) -> bool {
+pub(super) fn may_observe_sessions(sql: &str) -> bool {
     const SIGNS: [&str; 9] = [
         "performance_schema",
         "information_schema",
@@ -72,7 +72,7 @@ pub(super) fn shows_views(sql: &str) -> bool {
 
 /// Whether a text may see what a session was told besides the last answer: how many rows, which number was
 /// given, which warnings. Wrong in one direction only, as [`shows_views`].
-fn shows_counts(sql: &str) -> bool {
+fn may_observe_diagnostics(sql: &str) -> bool {
     const SIGNS: [&str; 8] = [
         "row_count",
         "found_rows",
@@ -87,37 +87,37 @@ fn shows_counts(sql: &str) -> bool {
 }
 
 /// A request being carried out.
-struct Work {
+struct ActiveRequest {
     request: Request,
     /// How many statements of a script are done.
     statement: usize,
-    replies: Vec<Reply>,
-    run: Run,
+    results: Vec<QueryResult>,
+    journal: StatementJournal,
 }
 
-impl InnoDb {
+impl MySql {
     /// An empty database called `test` on a server of this flavour.
-    pub fn new(flavour: Flavour) -> InnoDb {
-        InnoDb::with_database(flavour, "test")
+    pub fn new(flavor: Flavor) -> MySql {
+        MySql::with_database(flavor, "test")
     }
 
     /// An empty database with this name.
-    pub fn with_database(flavour: Flavour, database: &str) -> InnoDb {
-        InnoDb {
-            store: Store::new(flavour, database, START_MICROS),
+    pub fn with_database(flavor: Flavor, database: &str) -> MySql {
+        MySql {
+            store: Store::new(flavor, database, START_MICROS),
             prepared: Vec::new(),
             texts: Vec::new(),
             ids: FxHashMap::default(),
             scripts: FxHashMap::default(),
-            counts_found: false,
+            reports_found_rows: false,
         }
     }
 
     /// The same server, whose clients ask for the number of matched rows instead of that of changed ones
     /// (`CLIENT_FOUND_ROWS`, which many drivers do).
     #[must_use]
-    pub fn with_found_rows(mut self) -> InnoDb {
-        self.counts_found = true;
+    pub fn with_found_rows(mut self) -> MySql {
+        self.reports_found_rows = true;
         self
     }
 
@@ -125,9 +125,9 @@ impl InnoDb {
     ///
     /// # Errors
     /// `unsupported` for options that would matter and are not modelled.
-    pub fn started_with(mut self, options: &[String]) -> Result<InnoDb, DbError> {
+    pub fn started_with(mut self, options: &[String]) -> Result<MySql, DbError> {
         for option in options {
-            crate::session::variables::start_with(&mut self.store, option)?;
+            crate::session::variables::apply_startup_option(&mut self.store, option)?;
         }
         Ok(self)
     }
@@ -135,15 +135,15 @@ impl InnoDb {
     /// The same server, whose `RAND()` gives the numbers that follow from a seed. Without one it is refused:
     /// what is found with one sequence of numbers says nothing of others.
     #[must_use]
-    pub fn with_random_numbers(mut self, seed: u32) -> InnoDb {
+    pub fn with_random_numbers(mut self, seed: u32) -> MySql {
         let seed = u64::from(seed);
         self.store.server_mut().random = Some((seed * 0x10001 + 55_555_555, seed * 0x1000_0001));
         self
     }
 
     /// Which server it behaves like.
-    pub fn flavour(&self) -> Flavour {
-        self.store.flavour
+    pub fn flavor(&self) -> Flavor {
+        self.store.flavor
     }
 
     /// The explicit locks of a session, as `performance_schema.data_locks` lists them.
@@ -153,19 +153,19 @@ impl InnoDb {
 
     /// For whom a session waits, as the server's own view shows it. MariaDB's view has later requests of
     /// the same queue as well.
-    pub fn shown_blockers(&self, session: SessionId) -> Vec<SessionId> {
-        let rows = self.store.shown_blockers(session);
+    pub fn reported_blockers(&self, session: SessionId) -> Vec<SessionId> {
+        let rows = self.store.reported_blockers(session);
         if rows.is_empty() {
-            self.store.outer_blockers(session)
+            self.store.mdl_blockers(session)
         } else {
             rows
         }
     }
 
     /// What kind of thing a session waits for.
-    pub fn waits_for(&self, session: SessionId) -> Option<Waiting> {
-        let flight = self.store.session(session).flight.as_ref()?;
-        Some(flight.waiting.clone())
+    pub fn wait_reason(&self, session: SessionId) -> Option<WaitReason> {
+        let pending = self.store.session(session).pending.as_ref()?;
+        Some(pending.waiting.clone())
     }
 
     /// The automatic number that the server reported to the client with its last reply; 0 if none.
@@ -174,67 +174,67 @@ impl InnoDb {
     }
 
     /// The line that came with the last answer of a session; empty if there was none.
-    fn told(&self, session: SessionId) -> Option<String> {
-        Some(match self.store.session(session).told {
-            Told::Nothing => String::new(),
-            Told::Records { records, warnings } => {
+    fn info_message(&self, session: SessionId) -> Option<String> {
+        Some(match self.store.session(session).info_message {
+            InfoMessage::Empty => String::new(),
+            InfoMessage::Records { records, warnings } => {
                 format!("Records: {records}  Duplicates: 0  Warnings: {warnings}")
             }
-            Told::Rows {
+            InfoMessage::Rows {
                 matched,
                 changed,
                 warnings,
             } => format!("Rows matched: {matched}  Changed: {changed}  Warnings: {warnings}"),
-            Told::NotKept => return None,
+            InfoMessage::NotModeled => return None,
         })
     }
 
-    pub(super) fn script(&mut self, text: &str) -> Script {
+    pub(super) fn parse_script(&mut self, text: &str) -> Script {
         if let Some(script) = self.scripts.get(text) {
             return Rc::clone(script);
         }
-        self.look_at_text(text);
-        let parsed = parse::parse(text, self.store.flavour.dialect());
+        self.record_observed_state(text);
+        let parsed = parse::parse(text, self.store.flavor.dialect());
         let script: Script = parsed
             .into_iter()
-            .map(|parsed| parsed.map(|tree| Rc::new(Parsed::new(tree))))
+            .map(|parsed| parsed.map(|tree| Rc::new(ParsedStatement::new(tree))))
             .collect();
         self.scripts.insert(text.into(), Rc::clone(&script));
         script
     }
 
     /// Sees what a text may show of the state that others do not.
-    pub(super) fn look_at_text(&mut self, text: &str) {
+    pub(super) fn record_observed_state(&mut self, text: &str) {
         let text = text.to_ascii_lowercase();
-        self.store.shows_views |= shows_views(&text);
-        if shows_counts(&text) {
-            self.store.show_counts();
+        self.store.views_observed |= may_observe_sessions(&text);
+        if may_observe_diagnostics(&text) {
+            self.store.track_diagnostics();
         }
     }
 
-    fn work(&mut self, session: SessionId, mut work: Work) -> Progress {
+    fn run_request(&mut self, session: SessionId, mut active: ActiveRequest) -> Progress {
         let result = loop {
-            let result = match work.request.clone() {
-                Request::Exec(id, args) => self.run_exec(session, id, &args, &mut work),
-                Request::Batch(text) => self.run_batch(session, &text, &mut work),
+            let result = match active.request.clone() {
+                Request::Exec(id, args) => self.run_exec(session, id, &args, &mut active),
+                Request::Batch(text) => self.run_batch(session, &text, &mut active),
             };
             let wait = self.store.trx(session).wait.as_ref();
-            if result != Err(Waiting::Row) || !wait.is_some_and(|wait| wait.granted) {
+            if result != Err(WaitReason::Row) || !wait.is_some_and(|wait| wait.granted) {
                 break result;
             }
             // The victim of a deadlock made way. Its rollback changed records that the statement had looked
             // at: it goes on as after every other wait.
             self.store.trx_mut(session).wait = None;
-            work.run.rewind();
+            active.journal.rewind();
         };
         let progress = match result {
-            Ok(answer) => Progress::Done(answer),
+            Ok(response) => Progress::Done(response),
             Err(waiting) => {
-                let pauses = matches!(waiting, Waiting::Pause(_));
-                self.suspend(session, work, waiting);
+                let pauses = matches!(waiting, WaitReason::Pause(_));
+                self.suspend(session, active, waiting);
                 match pauses {
-                    true => Progress::Pauses,
-                    false => Progress::Waits,
+                    true => Progress::Paused,
+                    false => Progress::Blocked,
                 }
             }
         };
@@ -242,28 +242,34 @@ impl InnoDb {
         progress
     }
 
-    fn suspend(&mut self, session: SessionId, mut work: Work, waiting: Waiting) {
+    fn suspend(&mut self, session: SessionId, mut active: ActiveRequest, waiting: WaitReason) {
         let now = self.store.now_unrecorded();
         let settings = &self.store.session(session).settings;
         let until = |seconds: i64| Some(now.saturating_add(seconds.saturating_mul(1_000_000)));
-        let usual = match &waiting {
-            Waiting::Row => until(settings.row_timeout_s),
-            Waiting::Metadata | Waiting::Flush => until(settings.metadata_timeout_s),
-            Waiting::UserLock | Waiting::Sleep | Waiting::Pause(_) | Waiting::Nothing(_) => None,
+        let default_deadline = match &waiting {
+            WaitReason::Row => until(settings.row_timeout_s),
+            WaitReason::Metadata | WaitReason::Flush => until(settings.metadata_timeout_s),
+            WaitReason::UserLock
+            | WaitReason::Sleep
+            | WaitReason::Pause(_)
+            | WaitReason::Aborted(_) => None,
         };
-        let run = work.run.innermost();
-        let own = run.until_micros.take();
-        run.waits_for_lock = matches!(waiting, Waiting::Row | Waiting::Metadata | Waiting::Flush);
-        run.waits_for_row = waiting == Waiting::Row;
-        let text = Arc::clone(&run.text);
-        self.store.session_mut(session).flight = Some(Rc::new(Flight {
-            request: work.request,
-            statement: work.statement,
-            replies: work.replies,
-            run: work.run,
+        let journal = active.journal.innermost();
+        let own = journal.deadline_micros.take();
+        journal.waits_for_lock = matches!(
+            waiting,
+            WaitReason::Row | WaitReason::Metadata | WaitReason::Flush
+        );
+        journal.waits_for_row = waiting == WaitReason::Row;
+        let text = Arc::clone(&journal.text);
+        self.store.session_mut(session).pending = Some(Rc::new(PendingRequest {
+            request: active.request,
+            statement: active.statement,
+            results: active.results,
+            journal: active.journal,
             text,
             waiting,
-            until_micros: own.or(usual),
+            deadline_micros: own.or(default_deadline),
         }));
     }
 
@@ -279,34 +285,42 @@ impl InnoDb {
         session: SessionId,
         id: StatementId,
         args: &[Value],
-        work: &mut Work,
-    ) -> Result<Answer, Waiting> {
+        active: &mut ActiveRequest,
+    ) -> Result<Response, WaitReason> {
         let script = Rc::clone(&self.prepared[id.0 as usize]);
         let result = match &script[..] {
             [] => Err(errors::mysql(1065, "42000", "Query was empty")),
             [Err(error)] => Err(error.clone()),
-            [Ok(statement)] => match self.statement(session, statement, args, &mut work.run) {
-                Ok(reply) => Ok(reply.behind(std::mem::take(&mut work.run.results))),
-                Err(Halt::Wait(waiting)) => return Err(waiting),
-                Err(Halt::Error(error)) => Err(*error),
-            },
+            [Ok(statement)] => {
+                match self.run_statement(session, statement, args, &mut active.journal) {
+                    Ok(reply) => {
+                        Ok(reply.merge_preceding(std::mem::take(&mut active.journal.results)))
+                    }
+                    Err(Interrupt::Wait(waiting)) => return Err(waiting),
+                    Err(Interrupt::Error(error)) => Err(*error),
+                }
+            }
             [_, second, ..] => {
                 // One statement only, as a server takes it without multi-statements.
                 let at = second.as_ref().map_or(0, |s| s.tree.offset);
                 Err(DbError::unsupported("several statements at once", Some(at)))
             }
         };
-        Ok(Answer::Exec(self.note(session, &work.run, result)))
+        Ok(Response::Exec(self.record_outcome(
+            session,
+            &active.journal,
+            result,
+        )))
     }
 
     /// What an error means for the session, beyond the transaction.
-    fn note(
+    fn record_outcome(
         &mut self,
         session: SessionId,
-        run: &Run,
-        result: Result<Reply, DbError>,
-    ) -> Result<Reply, DbError> {
-        self.diagnose(session, run, result.as_ref().err());
+        journal: &StatementJournal,
+        result: Result<QueryResult, DbError>,
+    ) -> Result<QueryResult, DbError> {
+        self.update_diagnostics(session, journal, result.as_ref().err());
         if result.is_err() {
             self.store.session_mut(session).row_count = -1;
         }
@@ -315,13 +329,18 @@ impl InnoDb {
 
     /// Keeps what `SHOW WARNINGS` will tell. Statements that use no table and have nothing to tell leave
     /// what is there.
-    pub(super) fn diagnose(&mut self, session: SessionId, run: &Run, error: Option<&DbError>) {
-        let told = error.is_some() || !run.warnings.is_empty();
+    pub(super) fn update_diagnostics(
+        &mut self,
+        session: SessionId,
+        journal: &StatementJournal,
+        error: Option<&DbError>,
+    ) {
+        let has_conditions = error.is_some() || !journal.warnings.is_empty();
         let is_empty = self.store.session(session).diagnostics.is_empty();
-        if !told && (is_empty || !run.uses_tables) {
+        if !has_conditions && (is_empty || !journal.uses_tables) {
             return;
         }
-        let warnings = run.warnings.iter().map(|(code, message)| Diagnostic {
+        let warnings = journal.warnings.iter().map(|(code, message)| Diagnostic {
             level: errors::level(*code),
             code: *code,
             state: errors::warning_state(*code).into(),
@@ -333,7 +352,7 @@ impl InnoDb {
             state: error.sqlstate().into(),
             message: error.message.as_ref().into(),
         });
-        let traces = run.traces.iter().map(|trace| Diagnostic {
+        let traces = journal.stack_trace.iter().map(|trace| Diagnostic {
             level: "Note",
             code: 4094,
             state: "HY000".into(),
@@ -348,35 +367,42 @@ impl InnoDb {
         &mut self,
         session: SessionId,
         text: &str,
-        work: &mut Work,
-    ) -> Result<Answer, Waiting> {
-        let script = self.script(text);
-        while work.statement < script.len() {
-            let result = match &script[work.statement] {
+        active: &mut ActiveRequest,
+    ) -> Result<Response, WaitReason> {
+        let script = self.parse_script(text);
+        while active.statement < script.len() {
+            let result = match &script[active.statement] {
                 Err(error) => Err(error.clone()),
-                Ok(statement) => match self.statement(session, statement, &[], &mut work.run) {
-                    Ok(reply) => Ok(reply),
-                    Err(Halt::Wait(waiting)) => return Err(waiting),
-                    Err(Halt::Error(error)) => Err(*error),
-                },
+                Ok(statement) => {
+                    match self.run_statement(session, statement, &[], &mut active.journal) {
+                        Ok(reply) => Ok(reply),
+                        Err(Interrupt::Wait(waiting)) => return Err(waiting),
+                        Err(Interrupt::Error(error)) => Err(*error),
+                    }
+                }
             };
-            work.replies.append(&mut work.run.results);
-            match self.note(session, &work.run, result) {
-                Ok(reply) => work.replies.push(reply),
+            active.results.append(&mut active.journal.results);
+            match self.record_outcome(session, &active.journal, result) {
+                Ok(reply) => active.results.push(reply),
                 Err(error) => {
-                    let replies = std::mem::take(&mut work.replies);
-                    return Ok(self.batch(session, replies, Some(error)));
+                    let replies = std::mem::take(&mut active.results);
+                    return Ok(self.batch_response(session, replies, Some(error)));
                 }
             }
-            work.statement += 1;
-            work.run = Run::new(self.store.now_unrecorded());
+            active.statement += 1;
+            active.journal = StatementJournal::new(self.store.now_unrecorded());
         }
-        let replies = std::mem::take(&mut work.replies);
-        Ok(self.batch(session, replies, None))
+        let replies = std::mem::take(&mut active.results);
+        Ok(self.batch_response(session, replies, None))
     }
 
-    fn batch(&self, session: SessionId, replies: Vec<Reply>, error: Option<DbError>) -> Answer {
-        Answer::Batch(Ok(Batch {
+    fn batch_response(
+        &self,
+        session: SessionId,
+        replies: Vec<QueryResult>,
+        error: Option<DbError>,
+    ) -> Response {
+        Response::Batch(Ok(BatchResult {
             replies,
             error,
             status: self.store.session(session).status(),
@@ -384,73 +410,73 @@ impl InnoDb {
     }
 
     fn resume(&mut self, session: SessionId, timed_out: bool) -> Progress {
-        self.store.goes_on(session);
-        let Some(flight) = self.store.session_mut(session).flight.take() else {
+        self.store.record_resume(session);
+        let Some(pending) = self.store.session_mut(session).pending.take() else {
             panic!("session {} has nothing to resume", session.0)
         };
-        let flight = Rc::unwrap_or_clone(flight);
-        if let Waiting::Nothing(answer) = flight.waiting {
+        let pending = Rc::unwrap_or_clone(pending);
+        if let WaitReason::Aborted(response) = pending.waiting {
             self.after_step(session);
-            return Progress::Done(*answer);
+            return Progress::Done(*response);
         }
-        if !timed_out && flight.waiting == Waiting::Row {
+        if !timed_out && pending.waiting == WaitReason::Row {
             self.store.trx_mut(session).wait = None;
         }
-        let mut run = flight.run;
-        run.rewind();
-        run.innermost().timed_out = timed_out;
-        let work = Work {
-            request: flight.request,
-            statement: flight.statement,
-            replies: flight.replies,
-            run,
+        let mut journal = pending.journal;
+        journal.rewind();
+        journal.innermost().timed_out = timed_out;
+        let active = ActiveRequest {
+            request: pending.request,
+            statement: pending.statement,
+            results: pending.results,
+            journal,
         };
-        self.work(session, work)
+        self.run_request(session, active)
     }
 
     /// Before which record lock a session pauses.
-    fn pause(&self, session: SessionId) -> Option<&str> {
-        match &self.store.session(session).flight.as_ref()?.waiting {
-            Waiting::Pause(before) => Some(before),
+    fn pause_point(&self, session: SessionId) -> Option<&str> {
+        match &self.store.session(session).pending.as_ref()?.waiting {
+            WaitReason::Pause(before) => Some(before),
             _ => None,
         }
     }
 
     /// `KILL QUERY`: the statement that waits ends.
     pub(super) fn interrupt(&mut self, session: SessionId) {
-        let Some(flight) = self.store.session(session).flight.clone() else {
+        let Some(pending) = self.store.session(session).pending.clone() else {
             return;
         };
-        let mut flight = Rc::unwrap_or_clone(flight);
-        if flight.waiting == Waiting::UserLock && self.store.flavour.is_mariadb() {
+        let mut pending = Rc::unwrap_or_clone(pending);
+        if pending.waiting == WaitReason::UserLock && self.store.flavor.is_mariadb() {
             self.store.cancel_user_wait(session);
-            flight.run.innermost().interrupted = true;
-            self.store.session_mut(session).flight = Some(Rc::new(flight));
+            pending.journal.innermost().interrupted = true;
+            self.store.session_mut(session).pending = Some(Rc::new(pending));
             return;
         }
-        if matches!(flight.waiting, Waiting::Nothing(_)) {
+        if matches!(pending.waiting, WaitReason::Aborted(_)) {
             return;
         }
         let error = errors::interrupted();
-        self.abandon(session, &mut flight.run, &error);
-        let answer = match &flight.request {
-            Request::Exec(..) => Answer::Exec(Err(error)),
-            Request::Batch(_) => self.batch(session, flight.replies.clone(), Some(error)),
+        self.abort_statement(session, &mut pending.journal, &error);
+        let response = match &pending.request {
+            Request::Exec(..) => Response::Exec(Err(error)),
+            Request::Batch(_) => self.batch_response(session, pending.results.clone(), Some(error)),
         };
-        flight.waiting = Waiting::Nothing(Box::new(answer));
-        self.store.session_mut(session).flight = Some(Rc::new(flight));
+        pending.waiting = WaitReason::Aborted(Box::new(response));
+        self.store.session_mut(session).pending = Some(Rc::new(pending));
     }
 
     /// Ends a session: rollback, all its locks released. A request in flight is answered with `error`.
     pub(super) fn end_session(&mut self, session: SessionId, error: DbError) {
-        if self.store.session(session).gone.is_some() {
+        if self.store.session(session).closed_error.is_some() {
             return;
         }
         self.store.withdraw_wait(session);
         self.store.withdraw_metadata(session);
         self.store.cancel_user_wait(session);
         self.store.rollback(session);
-        self.store.trx_mut(session).doomed = false;
+        self.store.trx_mut(session).is_deadlock_victim = false;
         self.store.release_metadata(session, true);
         self.store.release_user_locks(session);
         self.drop_temporaries(session);
@@ -458,52 +484,52 @@ impl InnoDb {
         state.in_transaction = false;
         state.savepoints.clear();
         state.locked_tables.clear();
-        state.gone = Some(Box::new(errors::gone()));
-        if let Some(flight) = state.flight.take() {
-            let mut flight = Rc::unwrap_or_clone(flight);
-            let answer = match &flight.request {
-                Request::Exec(..) => Answer::Exec(Err(error)),
-                Request::Batch(_) => Answer::Batch(Err(error)),
+        state.closed_error = Some(Box::new(errors::server_gone()));
+        if let Some(pending) = state.pending.take() {
+            let mut pending = Rc::unwrap_or_clone(pending);
+            let response = match &pending.request {
+                Request::Exec(..) => Response::Exec(Err(error)),
+                Request::Batch(_) => Response::Batch(Err(error)),
             };
-            flight.waiting = Waiting::Nothing(Box::new(answer));
-            state.flight = Some(Rc::new(flight));
+            pending.waiting = WaitReason::Aborted(Box::new(response));
+            state.pending = Some(Rc::new(pending));
         }
     }
 
-    fn wait_object(&self, session: SessionId, waiting: &Waiting) -> String {
+    fn wait_object(&self, session: SessionId, waiting: &WaitReason) -> String {
         match waiting {
-            Waiting::Row => {
+            WaitReason::Row => {
                 let Some(wait) = self.store.trx(session).wait.as_ref() else {
                     return "row".to_owned();
                 };
                 let listed = self.store.listed_locks(session);
                 let name = listed.iter().find(|l| l.waiting).map(|l| l.notation(false));
-                let shape = self.store.schema().shape(wait.table);
-                let table = shape.map_or("?", |shape| &*shape.table.name);
+                let layout = self.store.schema().layout(wait.table);
+                let table = layout.map_or("?", |layout| &*layout.table.name);
                 name.map_or_else(|| format!("row of {table}"), |name| format!("row {name}"))
             }
-            Waiting::Metadata => match self.store.metadata_wait(session) {
+            WaitReason::Metadata => match self.store.metadata_wait(session) {
                 Some((table, mode)) => {
                     let (_, name) = crate::lock::mdl::kind_and_name(&table);
                     format!("metadata {name} {}", mode.name())
                 }
                 None => "metadata".to_owned(),
             },
-            Waiting::UserLock => match self.store.user_locks().wait(session) {
+            WaitReason::UserLock => match self.store.user_locks().awaited_lock(session) {
                 Some(name) => format!("user lock {name}"),
                 None => "user lock".to_owned(),
             },
-            Waiting::Sleep => "sleep".to_owned(),
-            Waiting::Flush => "tables in use".to_owned(),
-            Waiting::Pause(before) => before.clone(),
-            Waiting::Nothing(_) => "nothing".to_owned(),
+            WaitReason::Sleep => "sleep".to_owned(),
+            WaitReason::Flush => "tables in use".to_owned(),
+            WaitReason::Pause(before) => before.clone(),
+            WaitReason::Aborted(_) => "nothing".to_owned(),
         }
     }
 }
 
-impl Database for InnoDb {
+impl Database for MySql {
     fn dialect(&self) -> Dialect {
-        self.store.flavour.dialect()
+        self.store.flavor.dialect()
     }
 
     fn connect(&mut self, isolation: Option<Isolation>) -> SessionId {
@@ -513,18 +539,18 @@ impl Database for InnoDb {
         let schema = Arc::clone(&self.store.database);
         let state = SessionState::new(settings, schema);
         self.store.open_session(SessionState {
-            counts_found: self.counts_found,
+            reports_found_rows: self.reports_found_rows,
             ..state
         })
     }
 
-    fn name_client(&mut self, _: SessionId, _: &str) {
-        self.store.draws.expect_clients();
+    fn set_client_name(&mut self, _: SessionId, _: &str) {
+        self.store.draws.record_client();
     }
 
     fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
         let session = self.connect(isolation);
-        self.name_client(session, name);
+        self.set_client_name(session, name);
         session
     }
 
@@ -533,7 +559,7 @@ impl Database for InnoDb {
             return *id;
         }
         let id = StatementId(u32::try_from(self.prepared.len()).expect("fewer than 2^32 texts"));
-        let script = self.script(sql);
+        let script = self.parse_script(sql);
         self.prepared.push(script);
         let text: Arc<str> = sql.into();
         self.texts.push(Arc::clone(&text));
@@ -542,7 +568,7 @@ impl Database for InnoDb {
     }
 
     fn text(&self, statement: StatementId) -> Arc<str> {
-        self.text_of(statement)
+        self.statement_text(statement)
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
@@ -551,30 +577,32 @@ impl Database for InnoDb {
             "session {} is given a request while it has one",
             session.0
         );
-        if let Some(error) = &self.store.session(session).gone {
+        if let Some(error) = &self.store.session(session).closed_error {
             let error = DbError::clone(error);
             return Progress::Done(match request {
-                Request::Exec(..) => Answer::Exec(Err(error)),
-                Request::Batch(_) => Answer::Batch(Err(error)),
+                Request::Exec(..) => Response::Exec(Err(error)),
+                Request::Batch(_) => Response::Batch(Err(error)),
             });
         }
-        let work = Work {
+        let active = ActiveRequest {
             request: request.clone(),
             statement: 0,
-            replies: Vec::new(),
-            run: Run::new(self.store.now_unrecorded()),
+            results: Vec::new(),
+            journal: StatementJournal::new(self.store.now_unrecorded()),
         };
-        self.work(session, work)
+        self.run_request(session, active)
     }
 
-    fn internal(&mut self, event: Internal) -> Progress {
+    fn apply_event(&mut self, event: ServerEvent) -> Progress {
         match event {
-            Internal::Resume(session) | Internal::Continue(session) => self.resume(session, false),
-            Internal::Expire(session) => self.resume(session, true),
-            Internal::Route(session, _) => {
+            ServerEvent::Resume(session) | ServerEvent::Continue(session) => {
+                self.resume(session, false)
+            }
+            ServerEvent::Expire(session) => self.resume(session, true),
+            ServerEvent::Route(session, _) => {
                 panic!("session {} goes through no pooler", session.0)
             }
-            Internal::Deadlock(session) => {
+            ServerEvent::Deadlock(session) => {
                 panic!(
                     "deadlocks are resolved when they arise; session {} is in none",
                     session.0
@@ -583,55 +611,55 @@ impl Database for InnoDb {
         }
     }
 
-    fn pending(&self, out: &mut Vec<Internal>) {
+    fn pending(&self, out: &mut Vec<ServerEvent>) {
         let mut expired = Vec::new();
         for session in self.store.sessions() {
-            if self.pause(session).is_some() {
-                out.push(Internal::Continue(session));
+            if self.pause_point(session).is_some() {
+                out.push(ServerEvent::Continue(session));
             } else if self.store.is_ready(session) {
-                out.push(Internal::Resume(session));
-            } else if self.store.is_due(session) {
-                expired.push(Internal::Expire(session));
+                out.push(ServerEvent::Resume(session));
+            } else if self.store.is_deadline_passed(session) {
+                expired.push(ServerEvent::Expire(session));
             }
         }
         out.append(&mut expired);
     }
 
     fn terminate(&mut self, session: SessionId) {
-        self.store.goes_on(session);
-        self.end_session(session, errors::lost());
+        self.store.record_resume(session);
+        self.end_session(session, errors::connection_lost());
         // Its client is told by whoever ends it: no answer is left to be given.
-        self.store.session_mut(session).flight = None;
+        self.store.session_mut(session).pending = None;
         self.after_step(session);
     }
 
     fn is_busy(&self, session: SessionId) -> bool {
-        self.store.session(session).flight.is_some()
+        self.store.session(session).pending.is_some()
     }
 
-    fn is_gone(&self, session: SessionId) -> bool {
+    fn is_terminated(&self, session: SessionId) -> bool {
         let state = self.store.session(session);
-        state.gone.is_some() && state.flight.is_none()
+        state.closed_error.is_some() && state.pending.is_none()
     }
 
     fn waits(&self) -> Vec<Wait> {
         let mut waits = Vec::new();
         for session in self.store.sessions() {
-            let Some(flight) = &self.store.session(session).flight else {
+            let Some(pending) = &self.store.session(session).pending else {
                 continue;
             };
-            let mut blockers = match &flight.waiting {
-                Waiting::Row => self.store.row_blockers(session),
-                Waiting::Metadata | Waiting::UserLock => self.store.outer_blockers(session),
-                Waiting::Flush => self.store.in_way_of_read_lock(session),
-                Waiting::Pause(_) => continue,
-                Waiting::Sleep | Waiting::Nothing(_) => Vec::new(),
+            let mut blockers = match &pending.waiting {
+                WaitReason::Row => self.store.row_blockers(session),
+                WaitReason::Metadata | WaitReason::UserLock => self.store.mdl_blockers(session),
+                WaitReason::Flush => self.store.global_read_lock_blockers(session),
+                WaitReason::Pause(_) => continue,
+                WaitReason::Sleep | WaitReason::Aborted(_) => Vec::new(),
             };
             blockers.sort();
             waits.push(Wait {
                 session,
                 blockers,
-                object: self.wait_object(session, &flight.waiting),
+                object: self.wait_object(session, &pending.waiting),
                 granted: self.store.is_ready(session),
             });
         }
@@ -640,14 +668,14 @@ impl Database for InnoDb {
 
     fn pauses(&self) -> Vec<Pause> {
         let pauses = self.store.sessions().filter_map(|session| {
-            let before = self.pause(session)?.to_owned();
+            let before = self.pause_point(session)?.to_owned();
             Some(Pause { session, before })
         });
         pauses.collect()
     }
 
     fn info(&self, session: SessionId) -> Option<String> {
-        self.told(session)
+        self.info_message(session)
     }
 
     fn now_micros(&self) -> i64 {
@@ -661,15 +689,15 @@ impl Database for InnoDb {
     fn deadlines(&self, out: &mut Vec<i64>) {
         let now = self.store.now_unrecorded();
         for session in self.store.sessions() {
-            let flight = self.store.session(session).flight.as_ref();
-            let until = flight.and_then(|flight| flight.until_micros);
+            let pending = self.store.session(session).pending.as_ref();
+            let until = pending.and_then(|pending| pending.deadline_micros);
             out.extend(until.filter(|at| *at > now && *at < i64::MAX));
         }
-        for shape in self.store.schema().shapes() {
+        for layout in self.store.schema().layouts() {
             let timed = |ty: &DeclaredType| {
                 matches!(ty, DeclaredType::DateTime(_) | DeclaredType::Timestamp(_))
             };
-            let columns = shape.table.columns.iter().enumerate();
+            let columns = layout.table.columns.iter().enumerate();
             let columns: Vec<usize> = columns
                 .filter(|(_, c)| timed(&c.ty))
                 .map(|(i, _)| i)
@@ -677,7 +705,7 @@ impl Database for InnoDb {
             if columns.is_empty() {
                 continue;
             }
-            for (_, record) in self.store.records(shape.clustered().id).iter() {
+            for (_, record) in self.store.records(layout.clustered().id).iter() {
                 for column in &columns {
                     if let Value::Timestamp(at) = &record.newest.row[*column]
                         && *at > now
@@ -695,8 +723,8 @@ impl Database for InnoDb {
     }
 }
 
-impl Configure for InnoDb {
-    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+impl Configure for MySql {
+    fn set_pool_size(&mut self, size: u8) -> Result<(), DbError> {
         match size {
             0 => Ok(()),
             _ => Err(DbError::unsupported(
@@ -710,15 +738,15 @@ impl Configure for InnoDb {
         0
     }
 
-    fn count_found_rows(&mut self, found_rows: bool) {
-        self.counts_found = found_rows;
+    fn set_found_rows(&mut self, found_rows: bool) {
+        self.reports_found_rows = found_rows;
     }
 
     fn counts_found_rows(&self) -> bool {
-        self.counts_found
+        self.reports_found_rows
     }
 
-    fn keep_views(&mut self) {}
+    fn enable_system_views(&mut self) {}
 
     fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
         self.store.set_pauses(granularity == Granularity::Row);
@@ -726,16 +754,16 @@ impl Configure for InnoDb {
     }
 }
 
-impl Audit for InnoDb {
+impl Audit for MySql {
     fn has_transaction(&self, session: SessionId) -> bool {
         self.is_in_transaction(session)
     }
 
-    fn leftovers(&self, session: SessionId) -> Vec<String> {
-        self.kept_by(session)
+    fn held_resources(&self, session: SessionId) -> Vec<String> {
+        self.resources_held_by(session)
     }
 
-    fn left_in_pool(&self) -> Vec<String> {
+    fn pool_held_resources(&self) -> Vec<String> {
         Vec::new()
     }
 
@@ -747,9 +775,9 @@ impl Audit for InnoDb {
         Some(&mut self.store.world.trace)
     }
 
-    fn repeat(&mut self, session: SessionId, chance: Chance) {
-        if let Some(drawn) = chance.drawn {
-            self.store.session_mut(session).uuids = drawn;
+    fn replay_inputs(&mut self, session: SessionId, inputs: VolatileInputs) {
+        if let Some(drawn) = inputs.drawn {
+            self.store.session_mut(session).uuid_count = drawn;
         }
     }
 
@@ -757,7 +785,7 @@ impl Audit for InnoDb {
         query_committed(self, query, args)
     }
 
-    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+    fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         self.query(query, args)
     }
 
@@ -766,7 +794,7 @@ impl Audit for InnoDb {
     }
 }
 
-impl Backtrack for InnoDb {
+impl Backtrack for MySql {
     fn mark(&self) -> Mark {
         self.store.mark()
     }
@@ -779,25 +807,25 @@ impl Backtrack for InnoDb {
         self.store.fingerprint()
     }
 
-    fn parts(&self) -> Vec<(u128, String)> {
-        self.store.world.parts()
+    fn fingerprint_parts(&self) -> Vec<(u128, String)> {
+        self.store.world.fingerprint_parts()
     }
 
     fn object_kind(&self, name: u64) -> String {
         name::kind(name)
     }
 
-    fn numbering(&self) -> u64 {
+    fn next_object_ids(&self) -> u64 {
         let counters = self.store.world.counters();
         u64::from(counters.table) << 32 | u64::from(counters.index)
     }
 
     fn rules_version(&self) -> u64 {
-        u64::from(self.store.shows_views) + 2 * u64::from(self.store.world.is_exact())
+        u64::from(self.store.views_observed) + 2 * u64::from(self.store.world.is_exact())
     }
 
     fn fingerprint_rules(&self) -> u64 {
-        self.rules_version() << 32 | u64::from(self.store.world.rules())
+        self.rules_version() << 32 | u64::from(self.store.world.rules_version())
     }
 
     fn begin_footprint(&mut self) {
@@ -817,27 +845,27 @@ impl Backtrack for InnoDb {
     }
 }
 
-impl Reduce for InnoDb {
-    fn footprints_are_shown(&self) -> bool {
+impl Reduce for MySql {
+    fn has_verified_footprints(&self) -> bool {
         // By the random programs of `tests/reductions`.
         true
     }
 
-    fn set_row_order(&mut self, _order: Matters) {}
+    fn set_row_order(&mut self, _order: Abstraction) {}
 
-    fn row_order(&self) -> Matters {
-        Matters::Always
+    fn row_order(&self) -> Abstraction {
+        Abstraction::Exact
     }
 
-    fn set_clock(&mut self, _clock: Matters) {}
+    fn set_clock_abstraction(&mut self, _clock: Abstraction) {}
 
-    fn clock(&self) -> Matters {
-        Matters::Always
+    fn clock_abstraction(&self) -> Abstraction {
+        Abstraction::Exact
     }
 
-    fn show_clock(&mut self) {}
+    fn mark_clock_observed(&mut self) {}
 
-    fn hides_clock(&self) -> bool {
+    fn uses_relative_time(&self) -> bool {
         false
     }
 
@@ -845,29 +873,29 @@ impl Reduce for InnoDb {
         Some(self.store.world.fingerprint_renamed(renaming))
     }
 
-    fn session_colour(&mut self, session: SessionId, alone: &Renaming) -> u128 {
+    fn session_color(&mut self, session: SessionId, alone: &Renaming) -> u128 {
         self.store.session_digest(session, alone)
     }
 
-    fn shows_sessions(&self) -> bool {
-        self.store.shows_views || self.store.draws.show_sessions()
+    fn exposes_session_ids(&self) -> bool {
+        self.store.views_observed || self.store.draws.exposes_session_ids()
     }
 
     fn is_memoizable(&self) -> bool {
         true
     }
 
-    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
+    fn set_memo_mode(&mut self, _memory: MemoMode, _sessions: u8) {}
 
-    fn remembered(&self) -> (u64, u64) {
+    fn memo_stats(&self) -> (u64, u64) {
         (0, 0)
     }
 
-    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
-        Submitted::Other(self.submit(session, request))
+    fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
+        SubmitResult::Other(self.submit(session, request))
     }
 
-    fn known_answer(&self, number: u32) -> Answer {
+    fn interned_response(&self, number: u32) -> Response {
         unreachable!("this server numbers no answers, but {number} is asked for")
     }
 }

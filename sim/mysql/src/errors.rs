@@ -2,7 +2,7 @@
 
 use rowlock_model::{DbError, Value};
 
-use crate::flavor::Flavour;
+use crate::flavor::Flavor;
 pub use rowlock_sql_mysql_sqlite::errors::mysql;
 use rowlock_sql_mysql_sqlite::value::mysql_text;
 
@@ -33,8 +33,8 @@ pub fn lock_wait_timeout() -> DbError {
 }
 
 /// A lock was not to be had at once.
-pub fn nowait(flavour: Flavour) -> DbError {
-    match flavour.nowait_code() {
+pub fn nowait(flavor: Flavor) -> DbError {
+    match flavor.nowait_code() {
         3572 => mysql(
             3572,
             "HY000",
@@ -54,8 +54,8 @@ pub fn deadlock() -> DbError {
 }
 
 /// 3058, or 1213 on MariaDB.
-pub fn user_lock_deadlock(flavour: Flavour) -> DbError {
-    if flavour.is_mariadb() {
+pub fn user_lock_deadlock(flavor: Flavor) -> DbError {
+    if flavor.is_mariadb() {
         return deadlock();
     }
     mysql(
@@ -78,8 +78,8 @@ pub fn record_changed(table: &str) -> DbError {
 }
 
 /// 1062.
-pub fn duplicate(flavour: Flavour, table: &str, index: &str, key: &str) -> DbError {
-    let index = if flavour.is_mariadb() {
+pub fn duplicate(flavor: Flavor, table: &str, index: &str, key: &str) -> DbError {
+    let index = if flavor.is_mariadb() {
         index.to_owned()
     } else {
         format!("{table}.{index}")
@@ -110,8 +110,8 @@ pub fn foreign_key(is_child: bool, constraint: &str) -> DbError {
 }
 
 /// 1792.
-pub fn read_only(flavour: Flavour) -> DbError {
-    let end = if flavour.is_mariadb() { "" } else { "." };
+pub fn read_only(flavor: Flavor) -> DbError {
+    let end = if flavor.is_mariadb() { "" } else { "." };
     mysql(
         1792,
         "25006",
@@ -139,12 +139,12 @@ pub fn interrupted() -> DbError {
 }
 
 /// 2006: the session is gone.
-pub fn gone() -> DbError {
+pub fn server_gone() -> DbError {
     mysql(2006, "HY000", "MySQL server has gone away")
 }
 
 /// 2013: the session was ended while a statement ran.
-pub fn lost() -> DbError {
+pub fn connection_lost() -> DbError {
     mysql(
         2013,
         "HY000",
@@ -210,7 +210,7 @@ pub fn wrong_value(name: &str, value: &str) -> DbError {
 }
 
 /// A value as messages show it.
-pub fn shown(value: &Value) -> String {
+pub fn display_value(value: &Value) -> String {
     match value {
         Value::Null => "NULL".to_owned(),
         other => mysql_text(other).to_string(),

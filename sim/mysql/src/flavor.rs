@@ -2,12 +2,12 @@
 
 use rowlock_model::{Dialect, Isolation};
 
-use rowlock_sql_mysql_sqlite::exec::storage::Ties;
+use rowlock_sql_mysql_sqlite::exec::storage::TieOrder;
 use rowlock_sql_mysql_sqlite::types::Collation;
 
 /// Which server, and how it is configured where that decides about concurrency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Flavour {
+pub struct Flavor {
     /// Product and version.
     pub server: Server,
     /// MariaDB's `innodb_snapshot_isolation`.
@@ -27,7 +27,7 @@ pub enum Server {
 
 /// How waiting requests are granted when a lock is released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Grants {
+pub enum GrantOrder {
     /// In the order in which they came.
     Fifo,
     /// MySQL's contention-aware scheduling: who blocks more transactions goes first, ties in the order
@@ -45,27 +45,27 @@ pub enum TieBreak {
     Last,
 }
 
-impl Flavour {
+impl Flavor {
     /// MySQL 9.7.
-    pub const MYSQL: Flavour = Flavour {
+    pub const MYSQL: Flavor = Flavor {
         server: Server::MySql97,
         snapshot_isolation: false,
     };
     /// MariaDB 10.11 as it is delivered.
-    pub const MARIADB_10_11: Flavour = Flavour {
+    pub const MARIADB_10_11: Flavor = Flavor {
         server: Server::MariaDb1011,
         snapshot_isolation: false,
     };
     /// MariaDB 11.8 as it is delivered.
-    pub const MARIADB_11_8: Flavour = Flavour {
+    pub const MARIADB_11_8: Flavor = Flavor {
         server: Server::MariaDb118,
         snapshot_isolation: true,
     };
 
     /// The same server with `innodb_snapshot_isolation` set.
     #[must_use]
-    pub fn with_snapshot_isolation(self, on: bool) -> Flavour {
-        Flavour {
+    pub fn with_snapshot_isolation(self, on: bool) -> Flavor {
+        Flavor {
             snapshot_isolation: on && self.is_mariadb(),
             ..self
         }
@@ -88,7 +88,7 @@ impl Flavour {
     }
 
     /// Whether `MIN` and `MAX` are looked up at an end of a descending index as well (seen on MariaDB 11.8).
-    pub fn finds_extremes_backwards(self) -> bool {
+    pub fn min_max_uses_descending_index(self) -> bool {
         self.server == Server::MariaDb118
     }
 
@@ -111,15 +111,15 @@ impl Flavour {
 
     /// The collation of columns that name none.
     pub fn collation(self) -> Collation {
-        Collation::default_of(self.dialect())
+        Collation::default_for(self.dialect())
     }
 
     /// How waiting requests are granted.
-    pub fn grants(self) -> Grants {
+    pub fn grant_order(self) -> GrantOrder {
         if self.is_mariadb() {
-            Grants::Fifo
+            GrantOrder::Fifo
         } else {
-            Grants::ContentionAware
+            GrantOrder::ContentionAware
         }
     }
 
@@ -140,12 +140,12 @@ impl Flavour {
 
     /// `UPDATE` and `DELETE` compute a derived table inside a sub-select when the first row is tested: its
     /// value is not known when the way to the rows is chosen.
-    pub fn derives_late(self) -> bool {
+    pub fn materializes_derived_late(self) -> bool {
         self.is_mariadb()
     }
 
     /// `UPDATE` and `DELETE` of one table test `IN (SELECT ..)` row by row, and do not look rows up by it.
-    pub fn tests_subselects_by_row(self) -> bool {
+    pub fn evaluates_subqueries_per_row(self) -> bool {
         self.server == Server::MariaDb1011
     }
 
@@ -155,7 +155,7 @@ impl Flavour {
     }
 
     /// The check for duplicates of a plain `INSERT` locks the record behind the equal ones as a gap only.
-    pub fn spares_next_key(self) -> bool {
+    pub fn duplicate_check_locks_gap_only(self) -> bool {
         !self.is_mariadb()
     }
 
@@ -201,7 +201,7 @@ impl Flavour {
     }
 
     /// A record past the end of a range that is read backwards is looked up in the clustered index.
-    pub fn looks_up_past_reverse(self) -> bool {
+    pub fn looks_up_past_reverse_range(self) -> bool {
         self.is_mariadb()
     }
 
@@ -213,11 +213,11 @@ impl Flavour {
 
     /// Which of equal rows a query that sorts for the sake of a limit gives first. MySQL sorts a few rows as
     /// they were found; for more of them it has a queue as well, if it thinks that they are many.
-    pub fn ties(self) -> Ties {
+    pub fn tie_order(self) -> TieOrder {
         match self.server {
-            Server::MySql97 => Ties::Found,
-            Server::MariaDb1011 => Ties::Queue,
-            Server::MariaDb118 => Ties::QueueByPosition,
+            Server::MySql97 => TieOrder::ScanOrder,
+            Server::MariaDb1011 => TieOrder::Queue,
+            Server::MariaDb118 => TieOrder::QueueByPosition,
         }
     }
 
@@ -271,7 +271,7 @@ impl Flavour {
     }
 
     /// `CREATE TABLE .. SELECT .. FOR UPDATE` is refused.
-    pub fn refuses_locking_source(self) -> bool {
+    pub fn rejects_locking_source(self) -> bool {
         !self.is_mariadb()
     }
 
@@ -332,7 +332,7 @@ impl Flavour {
     }
 
     /// `DROP TABLE IF EXISTS` leaves one note for all tables that are not there.
-    pub fn tells_missing_tables_at_once(self) -> bool {
+    pub fn combines_missing_table_notes(self) -> bool {
         self.is_mariadb()
     }
 

@@ -26,6 +26,6 @@ pub mod storage;
 pub mod txn;
 pub mod utility;
 
-pub use self::database::InnoDb;
+pub use self::database::MySql;
 pub use self::storage::object::{Counters, Key, Object, Server};
 pub use self::storage::store::Store;

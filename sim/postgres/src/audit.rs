@@ -5,16 +5,16 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, TransactionStatus};
 
-use crate::{AdvisoryKey, Birth, Postgres, Store, Tag, VersionId};
+use crate::{AdvisoryKey, Creation, Postgres, Store, Tag, VersionId};
 use rowlock_engine::database::StatementId;
-use rowlock_engine::trace::Trace;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_sql_postgres::plan::catalog::TEMPORARY;
 use rowlock_sql_postgres::plan::catalog::Table;
 use rowlock_sql_postgres::plan::qualified::PUBLIC;
 
 impl Postgres {
     /// The text of a prepared statement.
-    pub(super) fn text_of(&self, statement: StatementId) -> Arc<str> {
+    pub(super) fn statement_sql(&self, statement: StatementId) -> Arc<str> {
         Arc::clone(&self.texts[statement.0 as usize])
     }
 
@@ -24,10 +24,10 @@ impl Postgres {
     }
 
     /// An open transaction, and advisory locks of the session.
-    pub(super) fn kept_by(&self, session: SessionId) -> Vec<String> {
-        let mut kept = Vec::new();
+    pub(super) fn describe_held_resources(&self, session: SessionId) -> Vec<String> {
+        let mut held = Vec::new();
         if self.is_in_transaction(session) {
-            kept.push("an open transaction".to_owned());
+            held.push("an open transaction".to_owned());
         }
         let mut locks: Vec<String> = Vec::new();
         for (tag, _) in &self.store.xact(session).session_locks {
@@ -39,8 +39,8 @@ impl Postgres {
         }
         locks.sort_unstable();
         locks.dedup();
-        kept.extend(locks);
-        kept
+        held.extend(locks);
+        held
     }
 
     /// Tables that have rows of their own.
@@ -64,13 +64,13 @@ impl Postgres {
 
 impl Store {
     /// A row is deleted.
-    pub(super) fn trace_end_of_row(&mut self, session: SessionId, version: VersionId) {
-        if self.world.trace.wants_rows() {
+    pub(super) fn trace_delete(&mut self, session: SessionId, version: VersionId) {
+        if self.world.trace.traces_rows() {
             let table = self.version(version).table.0;
             let old = Some(Row::clone(self.row(version)));
             self.world.trace.push(
                 session,
-                Trace::Write {
+                TraceEvent::Write {
                     table,
                     old,
                     new: None,
@@ -81,13 +81,13 @@ impl Store {
 
     /// Levels of a transaction are rolled back: what they did to these versions is undone.
     pub(super) fn trace_undone(&mut self, session: SessionId, depth: u8, versions: &[VersionId]) {
-        if !self.world.trace.wants_rows() {
+        if !self.world.trace.traces_rows() {
             return;
         }
         for id in versions {
             let version = self.version(*id);
             let table = version.table.0;
-            let made = matches!(version.birth, Birth::Running { owner, .. }
+            let inserted = matches!(version.creation, Creation::InProgress { owner, .. }
                 if owner.session == session && owner.level >= depth);
             let deleted = version.holders.iter().any(|holder| {
                 holder.owner.session == session
@@ -99,20 +99,20 @@ impl Store {
                 let row = Row::clone(&row);
                 self.world.trace.push(
                     session,
-                    Trace::Undone {
+                    TraceEvent::Undone {
                         table,
                         row,
-                        ended: true,
+                        deleted: true,
                     },
                 );
             }
-            if made {
+            if inserted {
                 self.world.trace.push(
                     session,
-                    Trace::Undone {
+                    TraceEvent::Undone {
                         table,
                         row,
-                        ended: false,
+                        deleted: false,
                     },
                 );
             }

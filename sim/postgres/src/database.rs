@@ -6,27 +6,27 @@ use std::sync::Arc;
 use rowlock_engine::database::Audit;
 use rowlock_engine::database::Backtrack;
 use rowlock_engine::database::Configure;
-use rowlock_engine::database::Memory;
+use rowlock_engine::database::MemoMode;
 use rowlock_engine::database::Reduce;
 use rowlock_engine::database::query_committed;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{
-    Batch, DbError, Dialect, Isolation, Notice, Reply, Row, TransactionStatus, Value,
+    BatchResult, DbError, Dialect, Isolation, Notice, QueryResult, Row, TransactionStatus, Value,
 };
 use rustc_hash::FxHashMap;
 
 use crate::lock::{Deadlock, DeadlockCheck};
-use crate::session::result_cache::Replies;
+use crate::session::result_cache::ResultInterner;
 use crate::session::settings::{SettingStack, Settings};
-use crate::session::state::{Block, Flight, SessionState, Waiting};
-use crate::session::statement::{Attempt, Halt, Parsed};
-use crate::{Message, Run, Store, errors};
+use crate::session::state::{BlockState, PendingRequest, SessionState, WaitReason};
+use crate::session::statement::{Attempt, Interrupt, Parsed};
+use crate::{Message, StatementJournal, Store, errors};
 use rowlock_engine::database::{
-    Answer, Database, Footprint, Internal, Mark, Matters, Pause, Progress, Renaming, Request,
-    StatementId, Submitted, Wait,
+    Abstraction, Database, Footprint, Mark, Pause, Progress, Renaming, Request, Response,
+    ServerEvent, StatementId, SubmitResult, Wait,
 };
 use rowlock_engine::pooler::Poolable;
-use rowlock_engine::trace::{Chance, Tracer};
+use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_sql_postgres::parse;
 use rowlock_sql_postgres::plan::types::Type;
 
@@ -46,16 +46,16 @@ pub struct Postgres {
     /// Notices as they are sent, for who wants them before the reply; no part of the state.
     outbox: FxHashMap<SessionId, Vec<Notice>>,
     /// Notifications likewise.
-    heard: FxHashMap<SessionId, Vec<Message>>,
+    notifications: FxHashMap<SessionId, Vec<Message>>,
     /// Whether anybody takes them.
     keeps_notices: bool,
     /// See [`Database::shows_sessions`].
-    shows_sessions: bool,
+    exposes_session_ids: bool,
     /// Whoever sends the statement only asks whether there is a row.
-    pub(super) only_asks: bool,
-    replies: Replies,
+    pub(super) existence_only: bool,
+    replies: ResultInterner,
     /// That of the last request, for its memory.
-    spare: Option<Box<Attempt>>,
+    spare_attempt: Option<Box<Attempt>>,
 }
 
 /// When the deadlock check of a waiting session is due.
@@ -79,9 +79,9 @@ impl Default for Postgres {
 }
 
 /// A request being carried out.
-struct Work<'a> {
+struct ActiveRequest<'a> {
     request: &'a Request,
-    replies: Vec<Reply>,
+    replies: Vec<QueryResult>,
     attempt: &'a mut Attempt,
 }
 
@@ -95,12 +95,12 @@ impl Postgres {
             ids: FxHashMap::default(),
             scripts: FxHashMap::default(),
             outbox: FxHashMap::default(),
-            heard: FxHashMap::default(),
+            notifications: FxHashMap::default(),
             keeps_notices: false,
-            shows_sessions: false,
-            only_asks: false,
-            replies: Replies::default(),
-            spare: None,
+            exposes_session_ids: false,
+            existence_only: false,
+            replies: ResultInterner::default(),
+            spare_attempt: None,
         }
     }
 
@@ -118,27 +118,27 @@ impl Postgres {
 
     /// The notifications that a session was sent since the last call.
     pub fn take_notifications(&mut self, session: SessionId) -> Vec<Message> {
-        self.heard.remove(&session).unwrap_or_default()
+        self.notifications.remove(&session).unwrap_or_default()
     }
 
     /// Whether some session was sent notifications that were not taken yet.
     pub fn has_notifications(&self) -> bool {
-        !self.heard.is_empty()
+        !self.notifications.is_empty()
     }
 
     /// Sends notifications to those who listen and can hear them.
     #[inline(never)]
-    fn deliver(&mut self) {
-        for (session, message) in self.store.hear() {
+    fn deliver_notifications(&mut self) {
+        for (session, message) in self.store.take_deliverable_notifications() {
             if self.keeps_notices {
-                self.heard.entry(session).or_default().push(message);
+                self.notifications.entry(session).or_default().push(message);
             }
         }
     }
 
     /// Sends notices to a session's client.
     #[inline(always)]
-    pub(super) fn tell(&mut self, session: SessionId, notices: &[Notice]) {
+    pub(super) fn send_notices(&mut self, session: SessionId, notices: &[Notice]) {
         if self.keeps_notices && !notices.is_empty() {
             let outbox = self.outbox.entry(session).or_default();
             outbox.extend_from_slice(notices);
@@ -149,12 +149,12 @@ impl Postgres {
     pub fn deadlock_timers(&self) -> Vec<DeadlockTimer> {
         let timer = |session: SessionId| {
             let state = self.store.session(session);
-            let flight = state.flight.as_ref()?;
+            let pending = state.pending.as_ref()?;
             let wait = self.store.wait(session).filter(|wait| !wait.granted)?;
             Some(DeadlockTimer {
                 session,
                 wait: wait.number,
-                at_micros: flight.since_micros + state.settings.get().deadlock_timeout_ms * 1_000,
+                at_micros: pending.since_micros + state.settings.get().deadlock_timeout_ms * 1_000,
             })
         };
         self.sessions().filter_map(timer).collect()
@@ -162,12 +162,12 @@ impl Postgres {
 
     /// Instants after now at which a timer of the server goes off, deadlock checks left out.
     /// Unsorted, may repeat.
-    pub fn timers_ahead(&self, out: &mut Vec<i64>) {
+    pub fn upcoming_timers(&self, out: &mut Vec<i64>) {
         let now = self.now_micros();
         for session in self.sessions() {
             let state = self.store.session(session);
-            if let Some(flight) = &state.flight
-                && let Waiting::Sleep(until) = flight.waiting
+            if let Some(pending) = &state.pending
+                && let WaitReason::Sleep(until) = pending.waiting
                 && until > now
             {
                 out.push(until);
@@ -181,18 +181,18 @@ impl Postgres {
 
     /// A text will be run later: keeps what it can see from now on.
     pub fn expect_text(&mut self, sql: &str) {
-        self.look_at_text(sql);
+        self.scan_sql_text(sql);
     }
 
     /// Notes what a text may show to whoever runs it.
     #[inline(never)]
-    fn look_at_text(&mut self, sql: &str) {
+    fn scan_sql_text(&mut self, sql: &str) {
         let sql = sql.to_ascii_lowercase();
-        self.shows_sessions |= shows_sessions(&sql);
-        if shows_views(&sql) {
-            self.store.show_views();
-        } else if shows_numbers(&sql) {
-            self.store.show_numbers();
+        self.exposes_session_ids |= may_expose_sessions(&sql);
+        if may_read_system_views(&sql) {
+            self.store.track_views();
+        } else if may_expose_ids(&sql) {
+            self.store.track_exact_ids();
         }
     }
 
@@ -207,15 +207,15 @@ impl Postgres {
     }
 
     #[inline(always)]
-    fn work(&mut self, session: SessionId, work: &mut Work<'_>) -> Progress {
+    fn drive_request(&mut self, session: SessionId, work: &mut ActiveRequest<'_>) -> Progress {
         if !work.attempt.fresh {
             // Others have seen its transaction, which may end now: see `Store::leave_instant`.
             self.store.now_micros();
         }
         match self.run_request(session, work) {
-            Ok(answer) => {
-                self.rest(session);
-                Progress::Done(answer)
+            Ok(response) => {
+                self.mark_idle(session);
+                Progress::Done(response)
             }
             Err(waiting) => self.suspend(session, work, waiting),
         }
@@ -223,39 +223,44 @@ impl Postgres {
 
     /// A request cannot go on: its session keeps how far it has got.
     #[inline(never)]
-    fn suspend(&mut self, session: SessionId, work: &mut Work<'_>, waiting: Waiting) -> Progress {
-        let pauses = matches!(waiting, Waiting::Pause(_));
+    fn suspend(
+        &mut self,
+        session: SessionId,
+        work: &mut ActiveRequest<'_>,
+        waiting: WaitReason,
+    ) -> Progress {
+        let pauses = matches!(waiting, WaitReason::Pause(_));
         let since_micros = self.store.now_micros();
-        self.store.snapshot_persists();
+        self.store.record_long_lived_snapshot();
         let attempt = &mut work.attempt;
-        let flight = Flight {
+        let pending = PendingRequest {
             request: work.request.clone(),
             replies: std::mem::take(&mut work.replies),
-            run: std::mem::replace(&mut attempt.run, Run::new(session)),
+            journal: std::mem::replace(&mut attempt.journal, StatementJournal::new(session)),
             waiting,
             since_micros,
             start_micros: attempt.start_micros,
             stamp: attempt.stamp,
-            told: attempt.told,
-            opened: std::mem::take(&mut attempt.opened),
+            notices_sent: attempt.notices_sent,
+            insert_targets: std::mem::take(&mut attempt.insert_targets),
         };
-        self.store.set_flight(session, Some(Rc::new(flight)));
+        self.store.set_pending(session, Some(Rc::new(pending)));
         match pauses {
-            true => Progress::Pauses,
-            false => Progress::Waits,
+            true => Progress::Paused,
+            false => Progress::Blocked,
         }
     }
 
     /// A request has ended: the session is idle from now on.
     #[inline(always)]
-    fn rest(&mut self, session: SessionId) {
-        if self.store.has_viewers() {
+    fn mark_idle(&mut self, session: SessionId) {
+        if self.store.tracks_views() {
             let now = self.store.now_unrecorded();
             self.store.session_mut(session).activity.change_micros = now;
         }
         self.store.record_listening(session);
         if self.store.has_listeners() {
-            self.deliver();
+            self.deliver_notifications();
         }
         let settings = &self.store.session(session).settings;
         if settings.is_plain() {
@@ -273,8 +278,12 @@ impl Postgres {
     }
 
     #[inline(always)]
-    fn run_request(&mut self, session: SessionId, work: &mut Work<'_>) -> Result<Answer, Waiting> {
-        let Work {
+    fn run_request(
+        &mut self,
+        session: SessionId,
+        work: &mut ActiveRequest<'_>,
+    ) -> Result<Response, WaitReason> {
+        let ActiveRequest {
             request,
             replies,
             attempt,
@@ -292,15 +301,15 @@ impl Postgres {
         id: StatementId,
         args: &[Value],
         attempt: &mut Attempt,
-    ) -> Result<Answer, Waiting> {
+    ) -> Result<Response, WaitReason> {
         let result = match self.prepared[id.0 as usize].clone() {
             Err(error) => Err(error),
             Ok(statements) => match &statements[..] {
-                [] => return Ok(Answer::Exec(Ok(Reply::tag("")))),
+                [] => return Ok(Response::Exec(Ok(QueryResult::tag("")))),
                 [statement] => match self.statement(session, statement, args, attempt, true) {
                     Ok(reply) => Ok(reply),
-                    Err(Halt::Wait(waiting)) => return Err(waiting),
-                    Err(Halt::Error(error)) => Err(*error),
+                    Err(Interrupt::Wait(waiting)) => return Err(waiting),
+                    Err(Interrupt::Error(error)) => Err(*error),
                 },
                 _ => Err(DbError::postgres(
                     "42601",
@@ -308,20 +317,22 @@ impl Postgres {
                 )),
             },
         };
-        Ok(Answer::Exec(self.settled(session, result)))
+        Ok(Response::Exec(
+            self.finish_statement_result(session, result),
+        ))
     }
 
     /// After a statement: an error undoes what it must.
     #[inline(always)]
-    fn settled(
+    fn finish_statement_result(
         &mut self,
         session: SessionId,
-        result: Result<Reply, DbError>,
-    ) -> Result<Reply, DbError> {
+        result: Result<QueryResult, DbError>,
+    ) -> Result<QueryResult, DbError> {
         if let Err(error) = &result {
             if error.code == errors::terminated().code {
                 // The session has terminated itself.
-                self.store.end(session, error.clone());
+                self.store.terminate_session(session, error.clone());
                 return result;
             }
             self.store.fail_block(session);
@@ -337,38 +348,38 @@ impl Postgres {
         &mut self,
         session: SessionId,
         text: &str,
-        replies: &mut Vec<Reply>,
+        replies: &mut Vec<QueryResult>,
         attempt: &mut Attempt,
-    ) -> Result<Answer, Waiting> {
+    ) -> Result<Response, WaitReason> {
         let statements = match self.script(text) {
             Ok(statements) => statements,
             Err(error) => {
                 self.store.fail_block(session);
-                return Ok(self.batch(session, Vec::new(), Some(error)));
+                return Ok(self.batch_response(session, Vec::new(), Some(error)));
             }
         };
         let count = statements.len();
         while replies.len() < count {
             let at = replies.len();
             let last = at + 1 == count;
-            if count > 1 && attempt.fresh && self.store.session(session).block == Block::Idle {
-                self.store.session_mut(session).block = Block::Implicit;
+            if count > 1 && attempt.fresh && self.store.session(session).block == BlockState::Idle {
+                self.store.session_mut(session).block = BlockState::Implicit;
             }
             let result = self.statement(session, &statements[at], &[], attempt, last);
             let result = match result {
                 Ok(reply) => Ok(reply),
-                Err(Halt::Wait(waiting)) => return Err(waiting),
-                Err(Halt::Error(error)) => Err(*error),
+                Err(Interrupt::Wait(waiting)) => return Err(waiting),
+                Err(Interrupt::Error(error)) => Err(*error),
             };
-            match self.settled(session, result) {
+            match self.finish_statement_result(session, result) {
                 Ok(reply) => replies.push(reply),
                 Err(error) => {
                     let replies = std::mem::take(replies);
-                    if self.store.session(session).gone.is_some() {
-                        return Ok(Answer::Batch(Err(error)));
+                    if self.store.session(session).terminated.is_some() {
+                        return Ok(Response::Batch(Err(error)));
                     }
                     self.leave_implicit(session);
-                    return Ok(self.batch(session, replies, Some(error)));
+                    return Ok(self.batch_response(session, replies, Some(error)));
                 }
             }
             // Statements of one message have one `statement_timestamp()`.
@@ -376,18 +387,23 @@ impl Postgres {
         }
         self.leave_implicit(session);
         let replies = std::mem::take(replies);
-        Ok(self.batch(session, replies, None))
+        Ok(self.batch_response(session, replies, None))
     }
 
     /// The end of a message ends an implicit block that has no transaction.
     fn leave_implicit(&mut self, session: SessionId) {
-        if self.store.session(session).block == Block::Implicit {
-            self.store.session_mut(session).block = Block::Idle;
+        if self.store.session(session).block == BlockState::Implicit {
+            self.store.session_mut(session).block = BlockState::Idle;
         }
     }
 
-    fn batch(&self, session: SessionId, replies: Vec<Reply>, error: Option<DbError>) -> Answer {
-        Answer::Batch(Ok(Batch {
+    fn batch_response(
+        &self,
+        session: SessionId,
+        replies: Vec<QueryResult>,
+        error: Option<DbError>,
+    ) -> Response {
+        Response::Batch(Ok(BatchResult {
             replies,
             error,
             status: self.store.session(session).status(),
@@ -395,67 +411,67 @@ impl Postgres {
     }
 
     /// The answer to a request that ends with an error while it waits.
-    fn answer_error(&mut self, session: SessionId, error: DbError, fatal: bool) -> Answer {
-        let flight = self.store.session(session).flight.clone();
+    fn fail_request(&mut self, session: SessionId, error: DbError, fatal: bool) -> Response {
+        let pending = self.store.session(session).pending.clone();
         if fatal {
-            self.store.end(session, error.clone());
+            self.store.terminate_session(session, error.clone());
         } else {
-            self.store.abandon(session);
+            self.store.abort_request(session);
         }
-        self.rest(session);
-        match flight.as_deref() {
-            Some(Flight {
+        self.mark_idle(session);
+        match pending.as_deref() {
+            Some(PendingRequest {
                 request: Request::Batch(_),
                 replies,
                 ..
-            }) if !fatal => self.batch(session, replies.clone(), Some(error)),
-            Some(Flight {
+            }) if !fatal => self.batch_response(session, replies.clone(), Some(error)),
+            Some(PendingRequest {
                 request: Request::Batch(_),
                 ..
-            }) => Answer::Batch(Err(error)),
-            _ => Answer::Exec(Err(error)),
+            }) => Response::Batch(Err(error)),
+            _ => Response::Exec(Err(error)),
         }
     }
 
     /// An error ends the wait of a statement inside a block that may catch it: the statement goes on.
     fn fail_wait(&mut self, session: SessionId, error: &DbError) -> Option<Progress> {
-        let flight = self.store.session(session).flight.as_ref()?;
-        if !matches!(flight.waiting, Waiting::Lock) || !flight.run.may_catch() {
+        let pending = self.store.session(session).pending.as_ref()?;
+        if !matches!(pending.waiting, WaitReason::Lock) || !pending.journal.may_catch() {
             return None;
         }
         self.store.cancel_wait(session);
         let state = self.store.session_mut(session);
-        if let Some(flight) = &mut state.flight {
-            Rc::make_mut(flight).run.fail_wait(error.clone());
+        if let Some(pending) = &mut state.pending {
+            Rc::make_mut(pending).journal.fail_wait(error.clone());
         }
         Some(self.resume(session))
     }
 
     fn resume(&mut self, session: SessionId) -> Progress {
-        let Some(flight) = self.store.set_flight(session, None) else {
+        let Some(pending) = self.store.set_pending(session, None) else {
             panic!("session {} has nothing to resume", session.0)
         };
-        let flight = Rc::unwrap_or_clone(flight);
-        if let Waiting::Nothing(answer) = flight.waiting {
-            self.rest(session);
-            return Progress::Done(*answer);
+        let pending = Rc::unwrap_or_clone(pending);
+        if let WaitReason::Interrupted(response) = pending.waiting {
+            self.mark_idle(session);
+            return Progress::Done(*response);
         }
-        let mut run = flight.run;
+        let mut run = pending.journal;
         run.rewind();
-        let mut work = Work {
-            request: &flight.request,
-            replies: flight.replies,
+        let mut work = ActiveRequest {
+            request: &pending.request,
+            replies: pending.replies,
             attempt: &mut Attempt {
-                run,
+                journal: run,
                 fresh: false,
-                slept: matches!(flight.waiting, Waiting::Sleep(_)),
-                start_micros: flight.start_micros,
-                stamp: flight.stamp,
-                told: flight.told,
-                opened: Vec::new(),
+                slept: matches!(pending.waiting, WaitReason::Sleep(_)),
+                start_micros: pending.start_micros,
+                stamp: pending.stamp,
+                notices_sent: pending.notices_sent,
+                insert_targets: Vec::new(),
             },
         };
-        self.work(session, &mut work)
+        self.drive_request(session, &mut work)
     }
 
     /// The timers of a session: when each is due, and the error that it raises.
@@ -463,24 +479,25 @@ impl Postgres {
         let state = self.store.session(session);
         let settings = state.settings.get();
         let mut timers = Vec::new();
-        if state.gone.is_some() {
+        if state.terminated.is_some() {
             return timers;
         }
         let due = |since: i64, ms: i64| since + ms * 1_000;
-        if let Some(flight) = &state.flight {
-            if matches!(flight.waiting, Waiting::Nothing(_)) {
+        if let Some(pending) = &state.pending {
+            if matches!(pending.waiting, WaitReason::Interrupted(_)) {
                 return timers;
             }
-            let waits = matches!(flight.waiting, Waiting::Lock) && !self.store.is_granted(session);
+            let waits =
+                matches!(pending.waiting, WaitReason::Lock) && !self.store.is_granted(session);
             if settings.lock_timeout_ms > 0 && waits {
-                let at = due(flight.since_micros, settings.lock_timeout_ms);
+                let at = due(pending.since_micros, settings.lock_timeout_ms);
                 timers.push((at, errors::lock_timeout(), false));
             }
             if settings.statement_timeout_ms > 0 {
-                let at = due(flight.start_micros, settings.statement_timeout_ms);
+                let at = due(pending.start_micros, settings.statement_timeout_ms);
                 timers.push((at, errors::statement_timeout(), false));
             }
-        } else if state.block == Block::Idle {
+        } else if state.block == BlockState::Idle {
             if settings.idle_session_timeout_ms > 0 {
                 let at = due(state.idle_since_micros, settings.idle_session_timeout_ms);
                 timers.push((at, errors::idle_session_timeout(), true));
@@ -494,29 +511,29 @@ impl Postgres {
     }
 
     /// Something that the server does by itself.
-    fn carry_out(&mut self, event: Internal) -> Progress {
-        self.store.view_changes();
+    fn handle_event(&mut self, event: ServerEvent) -> Progress {
+        self.store.record_view_write();
         match event {
-            Internal::Resume(session) | Internal::Continue(session) => self.resume(session),
-            Internal::Deadlock(session) => match self.store.check_deadlock(session) {
+            ServerEvent::Resume(session) | ServerEvent::Continue(session) => self.resume(session),
+            ServerEvent::Deadlock(session) => match self.store.check_deadlock(session) {
                 DeadlockCheck::Hard(deadlock) => {
                     for (_, tag, _) in &deadlock.cycle {
-                        self.store.note_order_of(*tag);
+                        self.store.mark_lock_order_observed(*tag);
                     }
                     let error = self.deadlock_error(&deadlock);
                     if let Some(progress) = self.fail_wait(session, &error) {
                         return progress;
                     }
-                    Progress::Done(self.answer_error(session, error, false))
+                    Progress::Done(self.fail_request(session, error, false))
                 }
                 DeadlockCheck::Soft(orders) => {
                     self.store.reorder_queues(&orders);
-                    Progress::Waits
+                    Progress::Blocked
                 }
                 DeadlockCheck::None => panic!("session {} is in no deadlock", session.0),
             },
-            Internal::Expire(session) => self.expire(session),
-            Internal::Route(session, _) => {
+            ServerEvent::Expire(session) => self.expire(session),
+            ServerEvent::Route(session, _) => {
                 panic!("session {} goes through no pooler", session.0)
             }
         }
@@ -533,7 +550,7 @@ impl Postgres {
         if !fatal && let Some(progress) = self.fail_wait(session, &error) {
             return progress;
         }
-        Progress::Done(self.answer_error(session, error, fatal))
+        Progress::Done(self.fail_request(session, error, fatal))
     }
 
     fn sessions(&self) -> impl Iterator<Item = SessionId> + use<> {
@@ -594,14 +611,17 @@ impl Database for Postgres {
             .open_session(SessionState::new(SettingStack::new(settings), now))
     }
 
-    fn name_client(&mut self, session: SessionId, name: &str) {
-        self.store.draws.expect_clients();
-        self.store.session_mut(session).settings.name_client(name);
+    fn set_client_name(&mut self, session: SessionId, name: &str) {
+        self.store.draws.record_client();
+        self.store
+            .session_mut(session)
+            .settings
+            .set_application_name(name);
     }
 
     fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
         let session = self.connect(isolation);
-        self.name_client(session, name);
+        self.set_client_name(session, name);
         session
     }
 
@@ -610,7 +630,7 @@ impl Database for Postgres {
             return *id;
         }
         let id = StatementId(u32::try_from(self.prepared.len()).expect("fewer than 2^32 texts"));
-        self.look_at_text(sql);
+        self.scan_sql_text(sql);
         let text: Arc<str> = sql.into();
         self.prepared.push(parse(sql));
         self.texts.push(Arc::clone(&text));
@@ -619,30 +639,30 @@ impl Database for Postgres {
     }
 
     fn text(&self, statement: StatementId) -> Arc<str> {
-        self.text_of(statement)
+        self.statement_sql(statement)
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
-        self.store.begin_looking(request);
+        self.store.begin_clock_tracking(request);
         if let Request::Batch(script) = request {
-            self.look_at_text(script);
+            self.scan_sql_text(script);
         }
         let state = self.store.session(session);
         assert!(
-            state.flight.is_none(),
+            state.pending.is_none(),
             "session {} is given a request while it has one",
             session.0
         );
-        if let Some(error) = &state.gone {
+        if let Some(error) = &state.terminated {
             let error = DbError::clone(error);
             return Progress::Done(match request {
-                Request::Exec(..) => Answer::Exec(Err(error)),
-                Request::Batch(_) => Answer::Batch(Err(error)),
+                Request::Exec(..) => Response::Exec(Err(error)),
+                Request::Batch(_) => Response::Batch(Err(error)),
             });
         }
         let now = self.now_micros();
-        if self.store.has_viewers() {
-            self.store.view_changes();
+        if self.store.tracks_views() {
+            self.store.record_view_write();
             let query = match request {
                 Request::Exec(id, _) => Arc::clone(&self.texts[id.0 as usize]),
                 Request::Batch(text) => Arc::clone(text),
@@ -653,28 +673,29 @@ impl Database for Postgres {
             activity.change_micros = now;
         }
         let mut attempt = self
-            .spare
+            .spare_attempt
             .take()
             .unwrap_or_else(|| Box::new(Attempt::first(session, now)));
         attempt.reset(session, now);
-        let mut work = Work {
+        let mut work = ActiveRequest {
             request,
             replies: Vec::new(),
             attempt: &mut attempt,
         };
-        let progress = self.work(session, &mut work);
-        self.spare = Some(attempt);
-        self.store.end_looking(&progress, self.only_asks);
+        let progress = self.drive_request(session, &mut work);
+        self.spare_attempt = Some(attempt);
+        self.store
+            .end_clock_tracking(&progress, self.existence_only);
         progress
     }
 
-    fn internal(&mut self, event: Internal) -> Progress {
-        let progress = self.carry_out(event);
-        self.store.end_looking(&progress, false);
+    fn apply_event(&mut self, event: ServerEvent) -> Progress {
+        let progress = self.handle_event(event);
+        self.store.end_clock_tracking(&progress, false);
         progress
     }
 
-    fn pending(&self, out: &mut Vec<Internal>) {
+    fn pending(&self, out: &mut Vec<ServerEvent>) {
         if self.store.world.counters().busy == 0 && !self.store.has_timers {
             return;
         }
@@ -683,30 +704,30 @@ impl Database for Postgres {
         let mut expired = Vec::new();
         for session in self.sessions() {
             let state = self.store.session(session);
-            if state.gone.is_some() && state.flight.is_none() {
+            if state.terminated.is_some() && state.pending.is_none() {
                 continue;
             }
-            if let Some(flight) = &state.flight {
-                if matches!(flight.waiting, Waiting::Pause(_)) {
-                    out.push(Internal::Continue(session));
+            if let Some(pending) = &state.pending {
+                if matches!(pending.waiting, WaitReason::Pause(_)) {
+                    out.push(ServerEvent::Continue(session));
                 }
-                let ready = match &flight.waiting {
-                    Waiting::Pause(_) => false,
-                    Waiting::Lock => self.store.is_granted(session),
-                    Waiting::Safety => self.store.safety(session).is_some(),
-                    Waiting::Sleep(until) => *until <= now,
-                    Waiting::Nothing(_) => true,
+                let ready = match &pending.waiting {
+                    WaitReason::Pause(_) => false,
+                    WaitReason::Lock => self.store.is_granted(session),
+                    WaitReason::SafeSnapshot => self.store.snapshot_safety(session).is_some(),
+                    WaitReason::Sleep(until) => *until <= now,
+                    WaitReason::Interrupted(_) => true,
                 };
                 if ready {
-                    out.push(Internal::Resume(session));
-                } else if matches!(flight.waiting, Waiting::Lock)
+                    out.push(ServerEvent::Resume(session));
+                } else if matches!(pending.waiting, WaitReason::Lock)
                     && self.store.check_deadlock(session) != DeadlockCheck::None
                 {
-                    deadlocks.push(Internal::Deadlock(session));
+                    deadlocks.push(ServerEvent::Deadlock(session));
                 }
             }
             if state.has_timeouts() && self.timers(session).iter().any(|(at, ..)| *at <= now) {
-                expired.push(Internal::Expire(session));
+                expired.push(ServerEvent::Expire(session));
             }
         }
         out.append(&mut deadlocks);
@@ -714,37 +735,37 @@ impl Database for Postgres {
     }
 
     fn terminate(&mut self, session: SessionId) {
-        self.store.view_changes();
-        self.store.end(session, errors::terminated());
+        self.store.record_view_write();
+        self.store.terminate_session(session, errors::terminated());
     }
 
     #[inline]
     fn is_busy(&self, session: SessionId) -> bool {
-        self.store.session(session).flight.is_some()
+        self.store.session(session).pending.is_some()
     }
 
     #[inline]
-    fn is_gone(&self, session: SessionId) -> bool {
+    fn is_terminated(&self, session: SessionId) -> bool {
         let state = self.store.session(session);
-        state.gone.is_some() && state.flight.is_none()
+        state.terminated.is_some() && state.pending.is_none()
     }
 
     fn waits(&self) -> Vec<Wait> {
         let mut waits = self.store.waits(|rel| self.relation_name(rel));
         for session in self.sessions() {
             let state = self.store.session(session);
-            if let Some(flight) = &state.flight
-                && matches!(flight.waiting, Waiting::Safety)
+            if let Some(pending) = &state.pending
+                && matches!(pending.waiting, WaitReason::SafeSnapshot)
             {
                 waits.push(Wait {
                     session,
-                    blockers: self.store.safety_blockers(session),
+                    blockers: self.store.safe_snapshot_blockers(session),
                     object: "a safe snapshot".to_owned(),
-                    granted: self.store.safety(session).is_some(),
+                    granted: self.store.snapshot_safety(session).is_some(),
                 });
             }
-            if let Some(flight) = &state.flight
-                && let Waiting::Sleep(until) = &flight.waiting
+            if let Some(pending) = &state.pending
+                && let WaitReason::Sleep(until) = &pending.waiting
             {
                 waits.push(Wait {
                     session,
@@ -760,9 +781,9 @@ impl Database for Postgres {
 
     fn pauses(&self) -> Vec<Pause> {
         let pause = |session: SessionId| {
-            let flight = self.store.session(session).flight.as_ref()?;
-            match flight.waiting {
-                Waiting::Pause(version) => Some(Pause {
+            let pending = self.store.session(session).pending.as_ref()?;
+            match pending.waiting {
+                WaitReason::Pause(version) => Some(Pause {
                     session,
                     before: self.store.row_name(version),
                 }),
@@ -787,7 +808,7 @@ impl Database for Postgres {
 
     fn deadlines(&self, out: &mut Vec<i64>) {
         let now = self.now_micros();
-        self.timers_ahead(out);
+        self.upcoming_timers(out);
         let (schema, _) = self.store.catalog_unrecorded().view(None);
         for table in schema.tables.values() {
             let timed = |ty: Type| matches!(ty, Type::Timestamp | Type::TimestampTz);
@@ -815,7 +836,7 @@ impl Database for Postgres {
 }
 
 impl Configure for Postgres {
-    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+    fn set_pool_size(&mut self, size: u8) -> Result<(), DbError> {
         match size {
             0 => Ok(()),
             _ => Err(DbError::unsupported(
@@ -829,14 +850,14 @@ impl Configure for Postgres {
         0
     }
 
-    fn count_found_rows(&mut self, _found_rows: bool) {}
+    fn set_found_rows(&mut self, _found_rows: bool) {}
 
     fn counts_found_rows(&self) -> bool {
         false
     }
 
-    fn keep_views(&mut self) {
-        self.store.show_views();
+    fn enable_system_views(&mut self) {
+        self.store.track_views();
     }
 
     fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
@@ -850,11 +871,11 @@ impl Audit for Postgres {
         self.is_in_transaction(session)
     }
 
-    fn leftovers(&self, session: SessionId) -> Vec<String> {
-        self.kept_by(session)
+    fn held_resources(&self, session: SessionId) -> Vec<String> {
+        self.describe_held_resources(session)
     }
 
-    fn left_in_pool(&self) -> Vec<String> {
+    fn pool_held_resources(&self) -> Vec<String> {
         Vec::new()
     }
 
@@ -866,9 +887,9 @@ impl Audit for Postgres {
         Some(&mut self.store.world.trace)
     }
 
-    fn repeat(&mut self, session: SessionId, chance: Chance) {
-        if let Some(drawn) = chance.drawn {
-            Rc::make_mut(&mut self.store.session_mut(session).drawn).uuids = drawn;
+    fn replay_inputs(&mut self, session: SessionId, volatile_inputs: VolatileInputs) {
+        if let Some(drawn) = volatile_inputs.drawn {
+            Rc::make_mut(&mut self.store.session_mut(session).generated).uuids = drawn;
         }
     }
 
@@ -876,10 +897,10 @@ impl Audit for Postgres {
         query_committed(self, query, args)
     }
 
-    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        self.only_asks = true;
+    fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        self.existence_only = true;
         let rows = self.query(query, args);
-        self.only_asks = false;
+        self.existence_only = false;
         rows
     }
 
@@ -903,27 +924,27 @@ impl Backtrack for Postgres {
         self.store.fingerprint()
     }
 
-    fn parts(&self) -> Vec<(u128, String)> {
-        self.store.world.parts()
+    fn fingerprint_parts(&self) -> Vec<(u128, String)> {
+        self.store.world.fingerprint_parts()
     }
 
     fn object_kind(&self, name: u64) -> String {
         format!("the object {name:#x}")
     }
 
-    fn numbering(&self) -> u64 {
+    fn next_object_ids(&self) -> u64 {
         0
     }
 
     #[inline]
     fn rules_version(&self) -> u64 {
         let world = &self.store.world;
-        let seen = 2 * world.orders_seen() as u64 + u64::from(world.is_clock_seen());
-        self.store.detail() + 4 * seen
+        let seen = 2 * world.observed_order_count() as u64 + u64::from(world.is_clock_observed());
+        self.store.fingerprint_detail() + 4 * seen
     }
 
     fn fingerprint_rules(&self) -> u64 {
-        self.rules_version() << 32 | u64::from(self.store.world.rules())
+        self.rules_version() << 32 | u64::from(self.store.world.rules_version())
     }
 
     fn begin_footprint(&mut self) {
@@ -944,34 +965,34 @@ impl Backtrack for Postgres {
 }
 
 impl Reduce for Postgres {
-    fn footprints_are_shown(&self) -> bool {
+    fn has_verified_footprints(&self) -> bool {
         // By `tests/reductions`.
         true
     }
 
-    fn set_row_order(&mut self, order: Matters) {
+    fn set_row_order(&mut self, order: Abstraction) {
         self.store.set_row_order(order);
     }
 
-    fn row_order(&self) -> Matters {
+    fn row_order(&self) -> Abstraction {
         self.store.row_order
     }
 
-    fn set_clock(&mut self, clock: Matters) {
+    fn set_clock_abstraction(&mut self, clock: Abstraction) {
         self.store.set_clock(clock);
     }
 
-    fn clock(&self) -> Matters {
-        self.store.world.clock()
+    fn clock_abstraction(&self) -> Abstraction {
+        self.store.world.clock_abstraction()
     }
 
-    fn show_clock(&mut self) {
-        self.store.world.show_clock();
+    fn mark_clock_observed(&mut self) {
+        self.store.world.mark_clock_observed();
     }
 
     #[inline]
-    fn hides_clock(&self) -> bool {
-        self.store.world.hides_clock()
+    fn uses_relative_time(&self) -> bool {
+        self.store.world.uses_relative_time()
     }
 
     fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128> {
@@ -979,43 +1000,43 @@ impl Reduce for Postgres {
         (!self.store.ssi_in_use()).then(|| self.store.world.fingerprint_renamed(renaming))
     }
 
-    fn session_colour(&mut self, session: SessionId, alone: &Renaming) -> u128 {
+    fn session_color(&mut self, session: SessionId, alone: &Renaming) -> u128 {
         self.store.session_digest(session, alone)
     }
 
-    fn shows_sessions(&self) -> bool {
-        self.shows_sessions || self.store.draws.show_sessions()
+    fn exposes_session_ids(&self) -> bool {
+        self.exposes_session_ids || self.store.draws.exposes_session_ids()
     }
 
     fn is_memoizable(&self) -> bool {
         false
     }
 
-    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
+    fn set_memo_mode(&mut self, _memory: MemoMode, _sessions: u8) {}
 
-    fn remembered(&self) -> (u64, u64) {
+    fn memo_stats(&self) -> (u64, u64) {
         (0, 0)
     }
 
-    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
+    fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
         let progress = self.submit(session, request);
-        if let (Request::Exec(statement, _), Progress::Done(Answer::Exec(Ok(reply)))) =
+        if let (Request::Exec(statement, _), Progress::Done(Response::Exec(Ok(reply)))) =
             (request, &progress)
-            && let Some(number) = self.replies.number(*statement, reply)
+            && let Some(number) = self.replies.intern(*statement, reply)
         {
-            return Submitted::Known(number);
+            return SubmitResult::Interned(number);
         }
-        Submitted::Other(progress)
+        SubmitResult::Other(progress)
     }
 
-    fn known_answer(&self, number: u32) -> Answer {
-        Answer::Exec(Ok(self.replies.get(number).clone()))
+    fn interned_response(&self, number: u32) -> Response {
+        Response::Exec(Ok(self.replies.get(number).clone()))
     }
 }
 
 /// Whether a text may tell sessions apart. May be wrong in one direction only: a text that merely
 /// looks so makes symmetric states count apart.
-fn shows_sessions(sql: &str) -> bool {
+fn may_expose_sessions(sql: &str) -> bool {
     const SIGNS: [&str; 15] = [
         "backend",
         "pg_stat",
@@ -1038,7 +1059,7 @@ fn shows_sessions(sql: &str) -> bool {
 
 /// Whether a text may show or compare transaction ids or places of rows. May be wrong in one
 /// direction only: a text that merely looks so makes the fingerprint finer than necessary.
-fn shows_numbers(sql: &str) -> bool {
+fn may_expose_ids(sql: &str) -> bool {
     const SIGNS: [&str; 11] = [
         "pg_notification_queue",
         "xact_id",
@@ -1057,7 +1078,7 @@ fn shows_numbers(sql: &str) -> bool {
 
 /// Whether a text may look at views of the whole server; wrong in one direction only, as
 /// [`shows_numbers`].
-fn shows_views(sql: &str) -> bool {
+fn may_read_system_views(sql: &str) -> bool {
     const SIGNS: [&str; 7] = [
         "pg_locks",
         "pg_prepared",

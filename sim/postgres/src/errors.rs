@@ -22,7 +22,7 @@ pub(crate) fn concurrent_delete() -> DbError {
     )
 }
 
-fn dependencies(reason: String) -> DbError {
+fn rw_dependency_failure(reason: String) -> DbError {
     DbError::postgres(
         "40001",
         "could not serialize access due to read/write dependencies among transactions",
@@ -32,21 +32,23 @@ fn dependencies(reason: String) -> DbError {
 
 /// 40001 of SERIALIZABLE: the transaction itself is the pivot, found out during `what`.
 pub(crate) fn serialization_pivot(what: &str) -> DbError {
-    dependencies(format!(
+    rw_dependency_failure(format!(
         "Canceled on identification as a pivot, during {what}."
     ))
 }
 
 /// 40001 of SERIALIZABLE: the reader has met a pivot that has committed already.
 pub(crate) fn serialization_old_pivot(xid: u32) -> DbError {
-    dependencies(format!(
+    rw_dependency_failure(format!(
         "Canceled on conflict out to pivot {xid}, during read."
     ))
 }
 
 /// 40001 of SERIALIZABLE: at a commit, the pivot is prepared already.
 pub(crate) fn serialization_prepared_pivot() -> DbError {
-    dependencies("Canceled on commit attempt with conflict in from prepared pivot.".to_owned())
+    rw_dependency_failure(
+        "Canceled on commit attempt with conflict in from prepared pivot.".to_owned(),
+    )
 }
 
 /// 40P01, with the edges of the cycle as DETAIL.
@@ -81,7 +83,7 @@ pub(crate) fn statement_timeout() -> DbError {
 }
 
 /// 57014 after `pg_cancel_backend`.
-pub(crate) fn cancelled_by_user() -> DbError {
+pub(crate) fn canceled_by_user() -> DbError {
     DbError::postgres("57014", "canceling statement due to user request")
 }
 
@@ -200,8 +202,8 @@ pub(crate) fn check(table: &str, constraint: &str, row: &str) -> DbError {
 }
 
 /// XX000: a row of the catalogue that was waited for was changed, or is not there any more.
-pub(crate) fn concurrent_change(is_there: bool) -> DbError {
-    let what = if is_there { "updated" } else { "deleted" };
+pub(crate) fn concurrent_change(still_exists: bool) -> DbError {
+    let what = if still_exists { "updated" } else { "deleted" };
     DbError::postgres("XX000", format!("tuple concurrently {what}"))
 }
 
@@ -224,7 +226,12 @@ pub(crate) fn unique(constraint: &str, columns: &str, values: &str) -> DbError {
 }
 
 /// 23P01: a row that another one excludes.
-pub(crate) fn excluded(constraint: &str, columns: &str, new: &str, old: &str) -> DbError {
+pub(crate) fn exclusion_violation(
+    constraint: &str,
+    columns: &str,
+    new: &str,
+    old: &str,
+) -> DbError {
     DbError::postgres(
         "23P01",
         format!("conflicting key value violates exclusion constraint \"{constraint}\""),
@@ -343,7 +350,7 @@ pub(crate) fn duplicate_type(name: &str) -> DbError {
 
 /// 42704: no such setting.
 pub(crate) fn unknown_setting(name: &str) -> DbError {
-    if crate::session::parameters::is_real(name) {
+    if crate::session::parameters::is_unmodeled(name) {
         return DbError::unsupported(format!("the parameter {name}"), None);
     }
     DbError::postgres(
@@ -402,7 +409,7 @@ pub(crate) fn negative_count(what: &str) -> DbError {
 }
 
 /// 2200H: a descending sequence has no next value.
-pub(crate) fn sequence_ran_down(name: &str, minimum: i64) -> DbError {
+pub(crate) fn sequence_reached_minimum(name: &str, minimum: i64) -> DbError {
     DbError::postgres(
         "2200H",
         format!("nextval: reached minimum value of sequence \"{name}\" ({minimum})"),
@@ -524,8 +531,8 @@ pub(crate) fn no_return() -> DbError {
 }
 
 /// 0A000: what `refused` says about a read-only transaction, about a function that is not volatile.
-pub(crate) fn not_in_stable(refused: &DbError) -> DbError {
-    let command = refused
+pub(crate) fn not_allowed_in_non_volatile(read_only_error: &DbError) -> DbError {
+    let command = read_only_error
         .message
         .strip_prefix("cannot execute ")
         .and_then(|m| m.strip_suffix(" in a read-only transaction"))
@@ -537,7 +544,7 @@ pub(crate) fn not_in_stable(refused: &DbError) -> DbError {
 }
 
 /// 0A000: `ON CONFLICT DO UPDATE` would take the row into another partition.
-pub(crate) fn upsert_moves() -> DbError {
+pub(crate) fn upsert_changes_partition() -> DbError {
     DbError::postgres("0A000", "invalid ON UPDATE specification").with_detail(
         "The result tuple would appear in a different partition than the original tuple.",
     )

@@ -19,25 +19,25 @@ mod tests;
 pub use self::database::{DeadlockTimer, Postgres};
 pub use self::lock::row::{Follow, LockOutcome, RowLock};
 pub use self::lock::{
-    AdvisoryKey, Deadlock, DeadlockCheck, HeldLock, LockMode, LockQueue, LockScope, Modes, Tag,
-    WaitPolicy, WaitRecord, Waiter, conflicts, mode_name,
+    AdvisoryKey, Deadlock, DeadlockCheck, HeldLock, LockMode, LockModeSet, LockQueue, LockScope,
+    Tag, WaitPolicy, WaitRecord, Waiter, conflicts, mode_name,
 };
 pub use self::session::notify::Message;
 pub use self::session::state::SessionState;
 pub use self::storage::catalog::Catalog;
 pub use self::storage::heap::{Heap, Items};
-pub use self::storage::index::{Index, IndexEntry, IndexShape, Key as IndexKeyValues};
-pub use self::storage::journal::{Entry, Run, Stop, Suspended};
+pub use self::storage::index::{Index, IndexEntry, IndexSpec, Key as IndexKeyValues};
+pub use self::storage::journal::{Entry, StatementJournal, Stop, Suspended};
 pub use self::storage::object::{Counters, Key, Object};
 pub use self::storage::order::{compare_keys, compare_values};
 pub use self::storage::store::Store;
-pub use self::storage::version::{Birth, Death, Hold, Holder, Version, VersionId};
+pub use self::storage::version::{Creation, Deletion, Hold, Holder, Version, VersionId};
 pub use self::storage::write::{UniqueCheck, WriteOutcome};
-pub use self::storage::xmax::{LockedRow, Mark, Xmax};
+pub use self::storage::xmax::{LockedRow, MultiXactStatus, Xmax};
 pub use self::txn::end::pid;
 pub use self::txn::snapshot::Snapshot;
-pub use self::txn::ssi::{Filled, ReadLock, Ssi};
-use self::txn::ssi::{Searched, first_buckets};
+use self::txn::ssi::{IndexSearch, initial_bucket_count};
+pub use self::txn::ssi::{PageFill, ReadLock, Ssi};
 pub use self::txn::two_phase::Prepared;
 pub use self::txn::xact::{Level, Owner, Xact};
 pub use rowlock_sql_postgres::plan::catalog::RelationId as RelId;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, ErrorClass, Value};
 
-use crate::ddl::refuse;
+use crate::ddl::sql_error;
 use crate::exec::Exec;
 use crate::image::SchemaEntry;
 use rowlock_sql_mysql_sqlite::catalog::{KeyPart, Table};
 use rowlock_sql_mysql_sqlite::exec::Executor;
-use rowlock_sql_mysql_sqlite::exec::assign::store;
+use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::parse::rewrite;
 use rowlock_sql_mysql_sqlite::plan::expr::{Expr, Unary};
@@ -31,25 +31,25 @@ fn is_literal(expr: &Expr) -> bool {
 }
 
 /// An error in a text that was read again: `error in view v after drop column: no such column: z`.
-fn in_text(entry: &SchemaEntry, after: &str, stop: Stop) -> Stop {
+fn with_entry_context(entry: &SchemaEntry, after: &str, stop: Stop) -> Stop {
     match stop {
         Stop::Error(error) if error.class != ErrorClass::Unsupported => {
             let (kind, name, message) = (entry.kind, &entry.name, &error.message);
-            refuse(format!("error in {kind} {name}{after}: {message}"))
+            sql_error(format!("error in {kind} {name}{after}: {message}"))
         }
         other => other,
     }
 }
 
 impl Exec<'_> {
-    pub(super) fn redefine(
+    pub(super) fn alter_table(
         &mut self,
         table: &Arc<Table>,
         change: &Redefinition,
     ) -> Result<(), Stop> {
         if table.name.to_ascii_lowercase().starts_with("sqlite_") {
             let name = &table.name;
-            return Err(refuse(format!("table {name} may not be altered")));
+            return Err(sql_error(format!("table {name} may not be altered")));
         }
         match change {
             Redefinition::AddColumn(definition) => self.add_column(table, definition),
@@ -62,12 +62,12 @@ impl Exec<'_> {
     }
 
     /// What a stored text defines.
-    pub(super) fn read_again(&self, text: &str) -> Result<Ddl, Stop> {
+    pub(super) fn reparse(&self, text: &str) -> Result<Ddl, Stop> {
         let mut parsed = rowlock_sql_mysql_sqlite::parse(text, Dialect::Sqlite).into_iter();
         let Some(parsed) = parsed.next() else {
             panic!("a stored text is empty")
         };
-        match rowlock_sql_mysql_sqlite::lower(&parsed?, &self.image, &[])?.kind {
+        match rowlock_sql_mysql_sqlite::bind(&parsed?, &self.image, &[])?.kind {
             PlanKind::Ddl(ddl) => Ok(*ddl),
             other => panic!("a stored text is a change of the schema, not {other:?}"),
         }
@@ -87,8 +87,8 @@ impl Exec<'_> {
             let Some(text) = &entry.sql else {
                 continue;
             };
-            let read = self.read_again(text).map_err(|stop| match after {
-                Some(after) => in_text(entry, after, stop),
+            let read = self.reparse(text).map_err(|stop| match after {
+                Some(after) => with_entry_context(entry, after, stop),
                 None => stop,
             })?;
             let mut changed = match read {
@@ -104,7 +104,7 @@ impl Exec<'_> {
             changed.temporary = old.temporary;
             self.replace_table(changed);
             let schema = &self.image.schema;
-            table = match schema.own(name, old.temporary) {
+            table = match schema.table_in(name, old.temporary) {
                 Some(table) => Arc::clone(table),
                 None => panic!("{name} was put there just now"),
             };
@@ -127,14 +127,17 @@ impl Exec<'_> {
                 let Some(Ok(parsed)) = parsed.next() else {
                     panic!("the query of a view cannot be read again")
                 };
-                rowlock_sql_mysql_sqlite::lower(&parsed, &self.image, &[])
-                    .map_err(|error| in_text(entry, after, error.into()))?;
+                rowlock_sql_mysql_sqlite::bind(&parsed, &self.image, &[])
+                    .map_err(|error| with_entry_context(entry, after, error.into()))?;
             }
         }
         Ok(())
     }
 
-    fn edit(&mut self, change: impl Fn(&SchemaEntry, &str) -> Option<String>) -> Result<(), Stop> {
+    fn edit_definitions(
+        &mut self,
+        change: impl Fn(&SchemaEntry, &str) -> Option<String>,
+    ) -> Result<(), Stop> {
         let mut entries = self.image.schema.entries.clone();
         for entry in &mut entries {
             let Some(text) = &entry.sql else {
@@ -152,13 +155,13 @@ impl Exec<'_> {
     }
 
     fn edit_table(&mut self, table: &Table, change: impl Fn(&str) -> String) -> Result<(), Stop> {
-        let is_it = |entry: &SchemaEntry| {
+        let is_target = |entry: &SchemaEntry| {
             entry.kind == "table"
                 && entry.temporary == table.temporary
                 && entry.name.eq_ignore_ascii_case(&table.name)
         };
-        self.edit(|entry, text| {
-            Some(match is_it(entry) {
+        self.edit_definitions(|entry, text| {
+            Some(match is_target(entry) {
                 true => change(text),
                 false => text.to_owned(),
             })
@@ -166,7 +169,7 @@ impl Exec<'_> {
     }
 
     fn add_column(&mut self, table: &Arc<Table>, definition: &str) -> Result<(), Stop> {
-        self.edit_table(table, |text| rewrite::column_added(text, definition))?;
+        self.edit_table(table, |text| rewrite::add_column(text, definition))?;
         let changed = self.reload(table, &table.name, None)?;
         let Some((at, column)) = changed.columns.iter().enumerate().next_back() else {
             panic!("a column was added")
@@ -175,7 +178,7 @@ impl Exec<'_> {
             let is_primary = changed.primary().is_some() != table.primary().is_some()
                 || changed.rowid_alias != table.rowid_alias;
             let kind = if is_primary { "PRIMARY KEY" } else { "UNIQUE" };
-            return Err(refuse(format!("Cannot add a {kind} column")));
+            return Err(sql_error(format!("Cannot add a {kind} column")));
         }
         let rows = self.image.data(table.id).rows.clone();
         // The rows that are there are not written: they get the default when they are read.
@@ -188,31 +191,31 @@ impl Exec<'_> {
             };
             if refers && has_default && self.settings.foreign_keys {
                 let what = "Cannot add a REFERENCES column with non-NULL default value";
-                return Err(refuse(what));
+                return Err(sql_error(what));
             }
             if column.not_null.is_some() && !has_default {
                 let what = "Cannot add a NOT NULL column with default value NULL";
-                return Err(refuse(what));
+                return Err(sql_error(what));
             }
             if column.default.as_ref().is_some_and(|d| !is_literal(d)) {
-                return Err(refuse("Cannot add a column with non-constant default"));
+                return Err(sql_error("Cannot add a column with non-constant default"));
             }
             if let Some(default) = &column.default {
                 let default = Executor::new(self, Dialect::Sqlite).value(default)?;
-                value = store(column, default, true, 1, Dialect::Sqlite)?;
+                value = coerce_for_storage(column, default, true, 1, Dialect::Sqlite)?;
             }
         }
         for (rowid, row) in &rows {
             let mut values = row.to_vec();
             values.push(value.clone());
             if let Some(generated) = &column.generated {
-                let computed = self.of_row(generated, &values.clone().into(), *rowid)?;
-                values[at] = store(column, computed, true, 1, Dialect::Sqlite)?;
+                let computed = self.eval_on_row(generated, &values.clone().into(), *rowid)?;
+                values[at] = coerce_for_storage(column, computed, true, 1, Dialect::Sqlite)?;
             }
             let values = values.into();
             for check in &changed.checks {
-                if truth(&self.of_row(&check.expr, &values, *rowid)?) == Some(false) {
-                    return Err(refuse("CHECK constraint failed"));
+                if truth(&self.eval_on_row(&check.expr, &values, *rowid)?) == Some(false) {
+                    return Err(sql_error("CHECK constraint failed"));
                 }
             }
             self.image.data_mut(table.id).rows.insert(*rowid, values);
@@ -238,17 +241,17 @@ impl Exec<'_> {
         };
         if table.rowid_alias == Some(at) || is_key(true) {
             let message = format!("cannot drop PRIMARY KEY column: \"{name}\"");
-            return Err(refuse(message));
+            return Err(sql_error(message));
         }
         if is_key(false) {
-            return Err(refuse(format!("cannot drop UNIQUE column: \"{name}\"")));
+            return Err(sql_error(format!("cannot drop UNIQUE column: \"{name}\"")));
         }
         if table.columns.len() == 1 {
             let message = format!("cannot drop column \"{name}\": no other columns exist");
-            return Err(refuse(message));
+            return Err(sql_error(message));
         }
         self.check_views("")?;
-        self.edit_table(table, |text| rewrite::column_dropped(text, name))?;
+        self.edit_table(table, |text| rewrite::drop_column(text, name))?;
         self.reload(table, &table.name, Some(" after drop column"))?;
         self.check_views(" after drop column")?;
         for row in self.image.data_mut(table.id).rows.values_mut() {
@@ -270,17 +273,17 @@ impl Exec<'_> {
             let name = &table.name;
             let message =
                 format!("error in table {name} after rename: duplicate column name: {to}");
-            return Err(refuse(message));
+            return Err(sql_error(message));
         }
-        self.edit(|entry, text| match entry.kind {
+        self.edit_definitions(|entry, text| match entry.kind {
             "table" => {
                 let own = entry.name.eq_ignore_ascii_case(&table.name);
                 let names = (&**from, &**to);
-                let changed = rewrite::column_renamed(text, own, &table.name, names, quoted);
+                let changed = rewrite::rename_column(text, own, &table.name, names, quoted);
                 Some(changed)
             }
             "index" if entry.table.eq_ignore_ascii_case(&table.name) => {
-                Some(rewrite::column_of_index_renamed(text, (from, to), quoted))
+                Some(rewrite::rename_index_column(text, (from, to), quoted))
             }
             "index" => Some(text.to_owned()),
             // Whose column it is would have to be resolved.
@@ -291,12 +294,13 @@ impl Exec<'_> {
 
     fn rename_table(&mut self, table: &Arc<Table>, to: &Arc<str>) -> Result<(), Stop> {
         let schema = &self.image.schema;
-        if self.taken(to, table.temporary).is_some() || schema.table_of_index(to).is_some() {
+        if self.name_conflict(to, table.temporary).is_some() || schema.table_of_index(to).is_some()
+        {
             let what = "there is already another table or index with this name";
-            return Err(refuse(format!("{what}: {to}")));
+            return Err(sql_error(format!("{what}: {to}")));
         }
         self.check_views("")?;
-        self.edit(|_, text| rewrite::table_renamed(text, &table.name, to))?;
+        self.edit_definitions(|_, text| rewrite::rename_table(text, &table.name, to))?;
         let schema = self.schema_mut();
         schema.remove(&table.name, table.temporary);
         for entry in &mut schema.entries {
@@ -333,7 +337,7 @@ impl Exec<'_> {
             };
             match entry.kind {
                 "trigger" => {
-                    let Ddl::CreateTrigger { trigger, .. } = self.read_again(text)? else {
+                    let Ddl::CreateTrigger { trigger, .. } = self.reparse(text)? else {
                         panic!("the text of a trigger is one")
                     };
                     let triggers = &mut self.schema_mut().triggers;
@@ -342,7 +346,7 @@ impl Exec<'_> {
                     }
                 }
                 "view" => {
-                    let Ddl::CreateView { view, .. } = self.read_again(text)? else {
+                    let Ddl::CreateView { view, .. } = self.reparse(text)? else {
                         panic!("the text of a view is one")
                     };
                     let lower = view.name.to_ascii_lowercase();

@@ -10,7 +10,7 @@ use rowlock_engine::database::StatementId;
 
 impl Sqlite {
     /// The text of a prepared statement.
-    pub(super) fn text_of(&self, statement: StatementId) -> Arc<str> {
+    pub(super) fn statement_text(&self, statement: StatementId) -> Arc<str> {
         Arc::clone(&self.texts[statement.0 as usize])
     }
 
@@ -20,10 +20,10 @@ impl Sqlite {
     }
 
     /// An open transaction, or the lock that outlasts one.
-    pub(super) fn kept_by(&self, session: SessionId) -> Vec<String> {
+    pub(super) fn resources_held_by(&self, session: SessionId) -> Vec<String> {
         match self.is_in_transaction(session) {
             true => vec!["an open transaction".to_owned()],
-            false if self.session(session).kept != Lock::None => {
+            false if self.session(session).retained_lock != Lock::None => {
                 vec!["the lock of locking_mode = exclusive".to_owned()]
             }
             false => Vec::new(),

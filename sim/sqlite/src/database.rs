@@ -3,40 +3,40 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::Abstraction;
 use rowlock_engine::database::Audit;
 use rowlock_engine::database::Backtrack;
 use rowlock_engine::database::Configure;
-use rowlock_engine::database::Matters;
-use rowlock_engine::database::Memory;
+use rowlock_engine::database::MemoMode;
 use rowlock_engine::database::Pause;
 use rowlock_engine::database::Reduce;
 use rowlock_engine::database::Renaming;
-use rowlock_engine::database::Submitted;
+use rowlock_engine::database::SubmitResult;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Batch, DbError, Dialect, Isolation, Reply, Row, Value};
+use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult, Row, Value};
 
 use crate::Sqlite;
 use crate::exec::Exec;
 use crate::lock::busy;
 use crate::object::{Inner, Key, Object};
-use crate::session::{Counts, Flight, Lock, Need, SessionState, Settings};
-use crate::statement::Halt;
-use crate::transaction::ended;
+use crate::session::{Counts, Lock, LockRequest, PendingRequest, SessionState, Settings};
+use crate::statement::Interrupt;
+use crate::transaction::closed_error;
 use rowlock_engine::database::{
-    Answer, Database, Footprint, Internal, Mark, Progress, Request, StatementId, Wait,
+    Database, Footprint, Mark, Progress, Request, Response, ServerEvent, StatementId, Wait,
 };
-use rowlock_engine::trace::{Chance, Tracer};
+use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::plan::PlanKind;
 
 /// A request being carried out.
-struct Work {
+struct RequestState {
     request: Request,
-    replies: Vec<Reply>,
-    finished: Option<Reply>,
+    replies: Vec<QueryResult>,
+    finished: Option<QueryResult>,
     since_micros: Option<i64>,
 }
 
@@ -54,59 +54,63 @@ impl Sqlite {
         script
     }
 
-    fn work_on(&mut self, session: SessionId, mut work: Work) -> Progress {
-        match self.run_request(session, &mut work) {
-            Ok(answer) => Progress::Done(answer),
+    fn drive_request(&mut self, session: SessionId, mut request_state: RequestState) -> Progress {
+        match self.run_request(session, &mut request_state) {
+            Ok(response) => Progress::Done(response),
             Err(need) => {
                 let now = self.now();
-                let flight = Flight {
-                    request: work.request,
-                    replies: work.replies,
-                    finished: work.finished,
-                    need,
-                    since_micros: work.since_micros.unwrap_or(now),
+                let pending = PendingRequest {
+                    request: request_state.request,
+                    replies: request_state.replies,
+                    finished: request_state.finished,
+                    lock_request: need,
+                    since_micros: request_state.since_micros.unwrap_or(now),
                 };
-                self.session_mut(session).flight = Some(Rc::new(flight));
-                Progress::Waits
+                self.session_mut(session).pending = Some(Rc::new(pending));
+                Progress::Blocked
             }
         }
     }
 
     /// `Err` is what it waits for.
-    fn run_request(&mut self, session: SessionId, work: &mut Work) -> Result<Answer, Need> {
-        match work.request.clone() {
+    fn run_request(
+        &mut self,
+        session: SessionId,
+        request_state: &mut RequestState,
+    ) -> Result<Response, LockRequest> {
+        match request_state.request.clone() {
             Request::Exec(id, args) => {
                 let script = Rc::clone(&self.prepared[id.0 as usize]);
                 let result = match &script[..] {
-                    [] => Ok(Reply::tag("")),
+                    [] => Ok(QueryResult::tag("")),
                     [Err(error)] => Err(error.clone()),
-                    [Ok(statement)] => self.one(session, statement, &args, work)?,
+                    [Ok(statement)] => self.run_one(session, statement, &args, request_state)?,
                     [Ok(_), ..] | [Err(_), ..] => Err(DbError::unsupported(
                         "several statements in one request with arguments",
                         None,
                     )),
                 };
-                Ok(Answer::Exec(result))
+                Ok(Response::Exec(result))
             }
             Request::Batch(text) => {
                 let script = self.script(&text);
                 let mut error = None;
-                while work.replies.len() < script.len() {
-                    let result = match &script[work.replies.len()] {
-                        Ok(statement) => self.one(session, statement, &[], work)?,
+                while request_state.replies.len() < script.len() {
+                    let result = match &script[request_state.replies.len()] {
+                        Ok(statement) => self.run_one(session, statement, &[], request_state)?,
                         Err(error) => Err(error.clone()),
                     };
-                    work.since_micros = None;
+                    request_state.since_micros = None;
                     match result {
-                        Ok(reply) => work.replies.push(reply),
+                        Ok(reply) => request_state.replies.push(reply),
                         Err(failed) => {
                             error = Some(failed);
                             break;
                         }
                     }
                 }
-                Ok(Answer::Batch(Ok(Batch {
-                    replies: std::mem::take(&mut work.replies),
+                Ok(Response::Batch(Ok(BatchResult {
+                    replies: std::mem::take(&mut request_state.replies),
                     error,
                     status: self.session(session).status(),
                 })))
@@ -115,45 +119,45 @@ impl Sqlite {
     }
 
     /// One statement, or what is left of it after a wait.
-    fn one(
+    fn run_one(
         &mut self,
         session: SessionId,
         statement: &Rc<Parsed>,
         args: &[Value],
-        work: &mut Work,
-    ) -> Result<Result<Reply, DbError>, Need> {
-        let result = match work.finished.take() {
-            Some(reply) => self.commit_alone(session, reply.clone()).map(|()| reply),
-            None => self.statement(session, statement, args),
+        request_state: &mut RequestState,
+    ) -> Result<Result<QueryResult, DbError>, LockRequest> {
+        let result = match request_state.finished.take() {
+            Some(reply) => self.autocommit(session, reply.clone()).map(|()| reply),
+            None => self.run_statement(session, statement, args),
         };
         match result {
             Ok(reply) => Ok(Ok(reply)),
-            Err(Halt::Error(error)) => Ok(Err(*error)),
-            Err(Halt::Wait(need)) => Err(need),
-            Err(Halt::WaitCommit(reply)) => {
-                work.finished = Some(*reply);
-                Err(Need::Alone)
+            Err(Interrupt::Error(error)) => Ok(Err(*error)),
+            Err(Interrupt::Wait(need)) => Err(need),
+            Err(Interrupt::WaitCommit(reply)) => {
+                request_state.finished = Some(*reply);
+                Err(LockRequest::Exclusive)
             }
         }
     }
 
     fn resume(&mut self, session: SessionId) -> Progress {
-        let Some(flight) = self.session_mut(session).flight.take() else {
+        let Some(pending) = self.session_mut(session).pending.take() else {
             panic!("session {} has nothing to resume", session.0)
         };
-        let flight = Rc::unwrap_or_clone(flight);
-        let work = Work {
-            request: flight.request,
-            replies: flight.replies,
-            finished: flight.finished,
-            since_micros: Some(flight.since_micros),
+        let pending = Rc::unwrap_or_clone(pending);
+        let request_state = RequestState {
+            request: pending.request,
+            replies: pending.replies,
+            finished: pending.finished,
+            since_micros: Some(pending.since_micros),
         };
-        self.work_on(session, work)
+        self.drive_request(session, request_state)
     }
 
     /// The busy timeout of a waiting connection has run out.
     fn expire(&mut self, session: SessionId) -> Progress {
-        let Some(flight) = self.session_mut(session).flight.take() else {
+        let Some(pending) = self.session_mut(session).pending.take() else {
             panic!("session {} waits for nothing", session.0)
         };
         // A statement that is a transaction of its own is undone; so is BEGIN EXCLUSIVE, which holds
@@ -161,17 +165,17 @@ impl Sqlite {
         if !self.session(session).in_transaction {
             self.rollback(session);
         }
-        let flight = Rc::unwrap_or_clone(flight);
-        if let Need::Checkpoint(_) = flight.need {
+        let pending = Rc::unwrap_or_clone(pending);
+        if let LockRequest::Checkpoint(_) = pending.lock_request {
             // It ends as far as it came, and says that somebody was in the way.
-            self.session_mut(session).gives_up = true;
-            self.session_mut(session).flight = Some(Rc::new(flight));
+            self.session_mut(session).checkpoint_timed_out = true;
+            self.session_mut(session).pending = Some(Rc::new(pending));
             return self.resume(session);
         }
-        Progress::Done(match flight.request {
-            Request::Exec(..) => Answer::Exec(Err(busy())),
-            Request::Batch(_) => Answer::Batch(Ok(Batch {
-                replies: flight.replies,
+        Progress::Done(match pending.request {
+            Request::Exec(..) => Response::Exec(Err(busy())),
+            Request::Batch(_) => Response::Batch(Ok(BatchResult {
+                replies: pending.replies,
                 error: Some(busy()),
                 status: self.session(session).status(),
             })),
@@ -181,20 +185,20 @@ impl Sqlite {
     /// When the busy timeout of a waiting connection runs out.
     fn deadline(&self, session: SessionId) -> Option<i64> {
         let state = self.session(session);
-        let flight = state.flight.as_ref()?;
-        Some(flight.since_micros + state.settings.busy_timeout_ms * 1_000)
+        let pending = state.pending.as_ref()?;
+        Some(pending.since_micros + state.settings.busy_timeout_ms * 1_000)
     }
 
     /// A waiting connection would get what it polls for.
     fn is_ready(&self, session: SessionId) -> bool {
         let state = self.session(session);
-        let Some(flight) = &state.flight else {
+        let Some(pending) = &state.pending else {
             return false;
         };
-        let free = |need| self.in_the_way(session, need).is_empty();
-        match flight.need {
+        let free = |need| self.blockers(session, need).is_empty();
+        match pending.lock_request {
             // Who writes begins to read first.
-            Need::Write => free(Need::Read) && free(Need::Write),
+            LockRequest::Write => free(LockRequest::Read) && free(LockRequest::Write),
             need => free(need),
         }
     }
@@ -223,11 +227,11 @@ impl Database for Sqlite {
         session
     }
 
-    fn name_client(&mut self, _session: SessionId, _name: &str) {}
+    fn set_client_name(&mut self, _session: SessionId, _name: &str) {}
 
     fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
         let session = self.connect(isolation);
-        self.name_client(session, name);
+        self.set_client_name(session, name);
         session
     }
 
@@ -235,7 +239,7 @@ impl Database for Sqlite {
         if let Some(id) = self.ids.get(sql) {
             return *id;
         }
-        self.watch_counts(sql);
+        self.track_counter_reads(sql);
         let script = self.script(sql);
         let id = StatementId(u32::try_from(self.prepared.len()).expect("fewer than 2^32 texts"));
         self.prepared.push(script);
@@ -246,12 +250,12 @@ impl Database for Sqlite {
     }
 
     fn text(&self, statement: StatementId) -> Arc<str> {
-        self.text_of(statement)
+        self.statement_text(statement)
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
         if let Request::Batch(text) = request {
-            self.watch_counts(text);
+            self.track_counter_reads(text);
         }
         assert!(
             !self.is_busy(session),
@@ -261,13 +265,13 @@ impl Database for Sqlite {
         if let Some(error) = &self.session(session).gone {
             let error = DbError::clone(error);
             return Progress::Done(match request {
-                Request::Exec(..) => Answer::Exec(Err(error)),
-                Request::Batch(_) => Answer::Batch(Err(error)),
+                Request::Exec(..) => Response::Exec(Err(error)),
+                Request::Batch(_) => Response::Batch(Err(error)),
             });
         }
-        self.work_on(
+        self.drive_request(
             session,
-            Work {
+            RequestState {
                 request: request.clone(),
                 replies: Vec::new(),
                 finished: None,
@@ -276,27 +280,27 @@ impl Database for Sqlite {
         )
     }
 
-    fn internal(&mut self, event: Internal) -> Progress {
+    fn apply_event(&mut self, event: ServerEvent) -> Progress {
         match event {
-            Internal::Resume(session) => self.resume(session),
-            Internal::Expire(session) => self.expire(session),
-            Internal::Continue(session) | Internal::Route(session, _) => {
+            ServerEvent::Resume(session) => self.resume(session),
+            ServerEvent::Expire(session) => self.expire(session),
+            ServerEvent::Continue(session) | ServerEvent::Route(session, _) => {
                 panic!("session {} does not pause", session.0)
             }
-            Internal::Deadlock(session) => {
+            ServerEvent::Deadlock(session) => {
                 panic!("SQLite detects no deadlock, of session {}", session.0)
             }
         }
     }
 
-    fn pending(&self, out: &mut Vec<Internal>) {
+    fn pending(&self, out: &mut Vec<ServerEvent>) {
         let now = self.now();
         let mut expired = Vec::new();
         for session in self.sessions() {
             if self.is_ready(session) {
-                out.push(Internal::Resume(session));
+                out.push(ServerEvent::Resume(session));
             } else if self.deadline(session).is_some_and(|at| at <= now) {
-                expired.push(Internal::Expire(session));
+                expired.push(ServerEvent::Expire(session));
             }
         }
         out.append(&mut expired);
@@ -304,36 +308,36 @@ impl Database for Sqlite {
 
     fn terminate(&mut self, session: SessionId) {
         self.rollback(session);
-        self.note_closed(session);
+        self.record_close(session);
         let state = self.session_mut(session);
-        state.flight = None;
-        state.kept = Lock::None;
-        state.gone = Some(Rc::new(ended()));
-        self.log_closed();
+        state.pending = None;
+        state.retained_lock = Lock::None;
+        state.gone = Some(Rc::new(closed_error()));
+        self.close_wal_if_unused();
     }
 
     fn is_busy(&self, session: SessionId) -> bool {
-        self.session(session).flight.is_some()
+        self.session(session).pending.is_some()
     }
 
-    fn is_gone(&self, session: SessionId) -> bool {
+    fn is_terminated(&self, session: SessionId) -> bool {
         self.session(session).gone.is_some()
     }
 
     fn waits(&self) -> Vec<Wait> {
         let wait = |session: SessionId| {
-            let flight = self.session(session).flight.as_ref()?;
-            let mut blockers = self.in_the_way(session, flight.need);
-            if flight.need == Need::Write {
-                blockers.extend(self.in_the_way(session, Need::Read));
+            let pending = self.session(session).pending.as_ref()?;
+            let mut blockers = self.blockers(session, pending.lock_request);
+            if pending.lock_request == LockRequest::Write {
+                blockers.extend(self.blockers(session, LockRequest::Read));
                 blockers.sort_unstable();
                 blockers.dedup();
             }
-            let object = match flight.need {
-                Need::Read => "the file, to read it",
-                Need::Write => "the file, to write it",
-                Need::Alone => "the file's readers",
-                Need::Checkpoint(_) => "who reads the log or writes",
+            let object = match pending.lock_request {
+                LockRequest::Read => "the file, to read it",
+                LockRequest::Write => "the file, to write it",
+                LockRequest::Exclusive => "the file's readers",
+                LockRequest::Checkpoint(_) => "who reads the log or writes",
             };
             Some(Wait {
                 session,
@@ -358,7 +362,7 @@ impl Database for Sqlite {
     }
 
     fn set_now_micros(&mut self, now_micros: i64) {
-        self.note_clock(true);
+        self.record_clock(true);
         self.world.counters_mut().committed += 1;
         let slot = self.clock;
         self.world.write(slot).0 = Inner::Clock(now_micros);
@@ -368,7 +372,7 @@ impl Database for Sqlite {
         let now = self.now();
         let ahead = self.sessions().filter_map(|session| self.deadline(session));
         out.extend(ahead.filter(|at| *at > now));
-        self.times_in_rows(now, out);
+        self.collect_row_timestamps(now, out);
     }
 
     fn has_timeouts(&self, _session: SessionId) -> bool {
@@ -377,7 +381,7 @@ impl Database for Sqlite {
 }
 
 impl Configure for Sqlite {
-    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+    fn set_pool_size(&mut self, size: u8) -> Result<(), DbError> {
         match size {
             0 => Ok(()),
             _ => Err(DbError::unsupported(
@@ -391,13 +395,13 @@ impl Configure for Sqlite {
         0
     }
 
-    fn count_found_rows(&mut self, _found_rows: bool) {}
+    fn set_found_rows(&mut self, _found_rows: bool) {}
 
     fn counts_found_rows(&self) -> bool {
         false
     }
 
-    fn keep_views(&mut self) {}
+    fn enable_system_views(&mut self) {}
 
     fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
         match granularity {
@@ -415,11 +419,11 @@ impl Audit for Sqlite {
         self.is_in_transaction(session)
     }
 
-    fn leftovers(&self, session: SessionId) -> Vec<String> {
-        self.kept_by(session)
+    fn held_resources(&self, session: SessionId) -> Vec<String> {
+        self.resources_held_by(session)
     }
 
-    fn left_in_pool(&self) -> Vec<String> {
+    fn pool_held_resources(&self) -> Vec<String> {
         Vec::new()
     }
 
@@ -431,14 +435,14 @@ impl Audit for Sqlite {
         Some(&mut self.world.trace)
     }
 
-    fn repeat(&mut self, session: SessionId, chance: Chance) {
-        if let Some(drawn) = chance.drawn {
+    fn replay_inputs(&mut self, session: SessionId, volatile_inputs: VolatileInputs) {
+        if let Some(drawn) = volatile_inputs.drawn {
             self.session_mut(session).drawn = drawn;
         }
     }
 
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        self.note_query();
+        self.record_query();
         let script = Rc::clone(&self.prepared[query.0 as usize]);
         let parsed = match &script[..] {
             [Ok(parsed)] => parsed,
@@ -451,7 +455,7 @@ impl Audit for Sqlite {
             }
         };
         let image = Rc::clone(&self.file().image);
-        let plan = rowlock_sql_mysql_sqlite::lower(parsed, &*image, args)?;
+        let plan = rowlock_sql_mysql_sqlite::bind(parsed, &*image, args)?;
         if !matches!(plan.kind, PlanKind::Query(_)) {
             return Err(DbError::unsupported("a property that changes data", None));
         }
@@ -467,7 +471,7 @@ impl Audit for Sqlite {
         }
     }
 
-    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+    fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         self.query(query, args)
     }
 
@@ -489,15 +493,15 @@ impl Backtrack for Sqlite {
         self.world.fingerprint()
     }
 
-    fn parts(&self) -> Vec<(u128, String)> {
-        self.world.parts()
+    fn fingerprint_parts(&self) -> Vec<(u128, String)> {
+        self.world.fingerprint_parts()
     }
 
     fn object_kind(&self, name: u64) -> String {
         format!("the object {name:#x}")
     }
 
-    fn numbering(&self) -> u64 {
+    fn next_object_ids(&self) -> u64 {
         0
     }
 
@@ -506,7 +510,7 @@ impl Backtrack for Sqlite {
     }
 
     fn fingerprint_rules(&self) -> u64 {
-        self.rules_version() << 32 | u64::from(self.world.rules())
+        self.rules_version() << 32 | u64::from(self.world.rules_version())
     }
 
     fn begin_footprint(&mut self) {
@@ -514,7 +518,7 @@ impl Backtrack for Sqlite {
     }
 
     fn end_footprint(&mut self) {
-        self.world.footprint.off();
+        self.world.footprint.stop();
     }
 
     fn footprint(&self) -> Footprint {
@@ -527,26 +531,26 @@ impl Backtrack for Sqlite {
 }
 
 impl Reduce for Sqlite {
-    fn footprints_are_shown(&self) -> bool {
+    fn has_verified_footprints(&self) -> bool {
         // By the random programs of `tests/reductions`.
         true
     }
 
-    fn set_row_order(&mut self, _order: Matters) {}
+    fn set_row_order(&mut self, _order: Abstraction) {}
 
-    fn row_order(&self) -> Matters {
-        Matters::Always
+    fn row_order(&self) -> Abstraction {
+        Abstraction::Exact
     }
 
-    fn set_clock(&mut self, _clock: Matters) {}
+    fn set_clock_abstraction(&mut self, _clock: Abstraction) {}
 
-    fn clock(&self) -> Matters {
-        Matters::Always
+    fn clock_abstraction(&self) -> Abstraction {
+        Abstraction::Exact
     }
 
-    fn show_clock(&mut self) {}
+    fn mark_clock_observed(&mut self) {}
 
-    fn hides_clock(&self) -> bool {
+    fn uses_relative_time(&self) -> bool {
         false
     }
 
@@ -554,11 +558,11 @@ impl Reduce for Sqlite {
         None
     }
 
-    fn session_colour(&mut self, _session: SessionId, _alone: &Renaming) -> u128 {
+    fn session_color(&mut self, _session: SessionId, _alone: &Renaming) -> u128 {
         0
     }
 
-    fn shows_sessions(&self) -> bool {
+    fn exposes_session_ids(&self) -> bool {
         true
     }
 
@@ -566,39 +570,39 @@ impl Reduce for Sqlite {
         true
     }
 
-    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
+    fn set_memo_mode(&mut self, _memory: MemoMode, _sessions: u8) {}
 
-    fn remembered(&self) -> (u64, u64) {
+    fn memo_stats(&self) -> (u64, u64) {
         (0, 0)
     }
 
-    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
-        Submitted::Other(self.submit(session, request))
+    fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
+        SubmitResult::Other(self.submit(session, request))
     }
 
-    fn known_answer(&self, number: u32) -> Answer {
+    fn interned_response(&self, number: u32) -> Response {
         unreachable!("this server numbers no answers, but {number} is asked for")
     }
 }
 
 impl Sqlite {
     /// Programs that ask for counts can see them, and then they belong to the state.
-    fn watch_counts(&mut self, text: &str) {
+    fn track_counter_reads(&mut self, text: &str) {
         let lower = text.to_ascii_lowercase();
-        let asks = [
+        let names = [
             "changes",
             "last_insert_rowid",
             "wal_checkpoint",
             "data_version",
         ];
-        if asks.iter().any(|name| lower.contains(name)) {
+        if names.iter().any(|name| lower.contains(name)) {
             let slot = self.clock;
             self.world.set_exact(slot);
         }
     }
 
     /// Times to come that stand in rows as texts, as `datetime()` writes them: leases that expire.
-    fn times_in_rows(&self, now: i64, out: &mut Vec<i64>) {
+    fn collect_row_timestamps(&self, now: i64, out: &mut Vec<i64>) {
         let image = &self.file().image;
         for table in image.schema.tables.values() {
             for row in image.data(table.id).rows.values() {
@@ -606,7 +610,7 @@ impl Sqlite {
                     Value::Text(text) if text.len() >= 19 => {
                         rowlock_sql_mysql_sqlite::functions::temporal::parse_datetime(text)
                     }
-                    Value::Int(number) => instant(*number, now),
+                    Value::Int(number) => as_timestamp(*number, now),
                     _ => None,
                 });
                 out.extend(times.filter(|at| *at > now));
@@ -618,12 +622,12 @@ impl Sqlite {
 /// SQLite has no type for instants: programs keep them as numbers, seconds, milliseconds or
 /// microseconds since 1970. A number that is one of these within the next day is taken for one; if it
 /// is none, the clock moves once more often than it had to.
-fn instant(number: i64, now: i64) -> Option<i64> {
+fn as_timestamp(number: i64, now: i64) -> Option<i64> {
     const DAY_MICROS: i64 = 24 * 3_600 * 1_000_000;
     let units = [1_000_000, 1_000, 1];
-    let mut instants = units.iter().filter_map(|unit| number.checked_mul(*unit));
-    instants.find(|at| *at > now && *at <= now + DAY_MICROS)
+    let mut timestamps = units.iter().filter_map(|unit| number.checked_mul(*unit));
+    timestamps.find(|at| *at > now && *at <= now + DAY_MICROS)
 }
 
 /// A text and its number.
-pub(super) type Ids = rustc_hash::FxHashMap<Arc<str>, StatementId>;
+pub(super) type StatementIds = rustc_hash::FxHashMap<Arc<str>, StatementId>;

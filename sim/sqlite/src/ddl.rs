@@ -10,21 +10,21 @@ use crate::image::{Schema, SchemaEntry};
 use rowlock_sql_mysql_sqlite::catalog::{Index, Table, View};
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::Executor;
-use rowlock_sql_mysql_sqlite::exec::assign::store;
+use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
-use rowlock_sql_mysql_sqlite::parse::rewrite::stored;
+use rowlock_sql_mysql_sqlite::parse::rewrite::normalize_create;
 use rowlock_sql_mysql_sqlite::plan::query::Query;
 use rowlock_sql_mysql_sqlite::plan::trigger::Trigger;
 use rowlock_sql_mysql_sqlite::plan::{Ddl, Redefinition};
 use rowlock_sql_mysql_sqlite::types::Affinity;
 
-pub(super) fn refuse(message: impl Into<String>) -> Stop {
+pub(super) fn sql_error(message: impl Into<String>) -> Stop {
     errors::sqlite(1, message).into()
 }
 
 /// Whether there is nothing to write, as the names are: `Some(true)` where that is as it should be (`IF
 /// [NOT] EXISTS`), `Some(false)` where it is an error.
-pub(super) fn settled(schema: &Schema, ddl: &Ddl) -> Option<bool> {
+pub(super) fn precheck(schema: &Schema, ddl: &Ddl) -> Option<bool> {
     let lower = |name: &str| name.to_ascii_lowercase();
     let is_view = |name: &str| schema.views.contains_key(&lower(name));
     let is_trigger = |name: &str| {
@@ -33,14 +33,14 @@ pub(super) fn settled(schema: &Schema, ddl: &Ddl) -> Option<bool> {
             .iter()
             .any(|trigger| trigger.name.eq_ignore_ascii_case(name))
     };
-    let (is_settled, is_allowed) = match ddl {
+    let (writes_nothing, is_allowed) = match ddl {
         Ddl::CreateTable {
             table,
             if_not_exists,
             ..
         } => {
-            let is_there = schema.own(&table.name, table.temporary).is_some();
-            let is_taken = is_there || (!table.temporary && is_view(&table.name));
+            let exists = schema.table_in(&table.name, table.temporary).is_some();
+            let is_taken = exists || (!table.temporary && is_view(&table.name));
             (is_taken, if_not_exists)
         }
         Ddl::CreateView {
@@ -48,8 +48,8 @@ pub(super) fn settled(schema: &Schema, ddl: &Ddl) -> Option<bool> {
             if_not_exists,
             ..
         } => {
-            let is_there = schema.own(&view.name, false).is_some();
-            (is_there || is_view(&view.name), if_not_exists)
+            let exists = schema.table_in(&view.name, false).is_some();
+            (exists || is_view(&view.name), if_not_exists)
         }
         Ddl::CreateIndex {
             index,
@@ -64,8 +64,8 @@ pub(super) fn settled(schema: &Schema, ddl: &Ddl) -> Option<bool> {
         Ddl::DropTable {
             names, if_exists, ..
         } => {
-            let is_there = |name: &Arc<str>| schema.tables.contains_key(&lower(name));
-            (!names.iter().any(is_there), if_exists)
+            let exists = |name: &Arc<str>| schema.tables.contains_key(&lower(name));
+            (!names.iter().any(exists), if_exists)
         }
         Ddl::DropIndex {
             name, if_exists, ..
@@ -76,16 +76,16 @@ pub(super) fn settled(schema: &Schema, ddl: &Ddl) -> Option<bool> {
             table,
             change: Redefinition::Rename(name),
         } => {
-            let is_there = schema.own(name, table.temporary).is_some();
-            (is_there || schema.table_of_index(name).is_some(), &false)
+            let exists = schema.table_in(name, table.temporary).is_some();
+            (exists || schema.table_of_index(name).is_some(), &false)
         }
         _ => return None,
     };
-    is_settled.then_some(*is_allowed)
+    writes_nothing.then_some(*is_allowed)
 }
 
 /// The text of a table that was made from a query.
-fn text_of(table: &Table) -> String {
+fn create_table_sql(table: &Table) -> String {
     let plain = |name: &str| {
         let mut letters = name.chars();
         let first = |c: char| c.is_ascii_alphabetic() || c == '_';
@@ -153,7 +153,7 @@ impl Exec<'_> {
                 if !self.image.schema.views.contains_key(&lower) {
                     return match if_exists {
                         true => Ok(()),
-                        false => Err(refuse(format!("no such view: {name}"))),
+                        false => Err(sql_error(format!("no such view: {name}"))),
                     };
                 }
                 let schema = self.schema_mut();
@@ -173,7 +173,7 @@ impl Exec<'_> {
                 if !self.image.schema.triggers.iter().any(|t| same(&t.name)) {
                     return match if_exists {
                         true => Ok(()),
-                        false => Err(refuse(format!("no such trigger: {name}"))),
+                        false => Err(sql_error(format!("no such trigger: {name}"))),
                     };
                 }
                 let schema = self.schema_mut();
@@ -183,7 +183,7 @@ impl Exec<'_> {
                     .retain(|e| e.kind != "trigger" || !same(&e.name));
                 Ok(())
             }
-            Ddl::Redefine { table, change } => self.redefine(table, change),
+            Ddl::Redefine { table, change } => self.alter_table(table, change),
             Ddl::AlterTable { .. }
             | Ddl::Truncate(_)
             | Ddl::Rename(_)
@@ -195,9 +195,9 @@ impl Exec<'_> {
     }
 
     /// Something with this name exists already, in the file or among the temporary tables.
-    pub(super) fn taken(&self, name: &str, temporary: bool) -> Option<String> {
+    pub(super) fn name_conflict(&self, name: &str, temporary: bool) -> Option<String> {
         let lower = name.to_ascii_lowercase();
-        if self.image.schema.own(name, temporary).is_some() {
+        if self.image.schema.table_in(name, temporary).is_some() {
             return Some(format!("table {name} already exists"));
         }
         if !temporary && self.image.schema.views.contains_key(&lower) {
@@ -213,23 +213,23 @@ impl Exec<'_> {
         rows: Option<&Query>,
         text: &Arc<str>,
     ) -> Result<(), Stop> {
-        if let Some(message) = self.taken(&table.name, table.temporary) {
+        if let Some(message) = self.name_conflict(&table.name, table.temporary) {
             return match if_not_exists {
                 true => Ok(()),
-                false => Err(refuse(message)),
+                false => Err(sql_error(message)),
             };
         }
         if table.name.to_ascii_lowercase().starts_with("sqlite_") {
             let message = format!("object name reserved for internal use: {}", table.name);
-            return Err(refuse(message));
+            return Err(sql_error(message));
         }
         if self.image.schema.table_of_index(&table.name).is_some() {
             let message = format!("there is already an index named {}", table.name);
-            return Err(refuse(message));
+            return Err(sql_error(message));
         }
         let sql = match rows {
-            Some(_) => text_of(table),
-            None => stored(text),
+            Some(_) => create_table_sql(table),
+            None => normalize_create(text),
         };
         let rows = match rows {
             Some(query) => Executor::new(self, Dialect::Sqlite).rows(query)?,
@@ -273,7 +273,13 @@ impl Exec<'_> {
         for (i, row) in rows.iter().enumerate() {
             let mut values = Vec::new();
             for (value, column) in row.iter().zip(&table.columns) {
-                values.push(store(column, value.clone(), true, 1, Dialect::Sqlite)?);
+                values.push(coerce_for_storage(
+                    column,
+                    value.clone(),
+                    true,
+                    1,
+                    Dialect::Sqlite,
+                )?);
             }
             self.image
                 .data_mut(table.id)
@@ -288,11 +294,11 @@ impl Exec<'_> {
         let Some(table) = self.image.schema.tables.get(&lower).cloned() else {
             return match if_exists {
                 true => Ok(()),
-                false => Err(refuse(format!("no such table: {name}"))),
+                false => Err(sql_error(format!("no such table: {name}"))),
             };
         };
         if lower.starts_with("sqlite_") {
-            return Err(refuse(format!("table {name} may not be dropped")));
+            return Err(sql_error(format!("table {name} may not be dropped")));
         }
         let temporary = table.temporary;
         let is_parent = |child: &Arc<Table>| {
@@ -309,10 +315,10 @@ impl Exec<'_> {
         self.drop_sequence(&table.name);
         self.schema_mut().remove(name, temporary);
         let entries = &mut self.schema_mut().entries;
-        let is_of = |e: &SchemaEntry| {
+        let belongs_to_table = |e: &SchemaEntry| {
             e.table.eq_ignore_ascii_case(name) && e.temporary == temporary && e.kind != "view"
         };
-        entries.retain(|e| !is_of(e));
+        entries.retain(|e| !belongs_to_table(e));
         if !temporary {
             let triggers = &mut self.schema_mut().triggers;
             triggers.retain(|trigger| !trigger.table.eq_ignore_ascii_case(name));
@@ -332,12 +338,12 @@ impl Exec<'_> {
         if self.image.schema.table_of_index(&index.name).is_some() {
             return match if_not_exists {
                 true => Ok(()),
-                false => Err(refuse(format!("index {} already exists", index.name))),
+                false => Err(sql_error(format!("index {} already exists", index.name))),
             };
         }
-        if self.taken(&index.name, false).is_some() {
+        if self.name_conflict(&index.name, false).is_some() {
             let message = format!("there is already a table named {}", index.name);
-            return Err(refuse(message));
+            return Err(sql_error(message));
         }
         self.check_unique(table, index)?;
         let mut grown = (**table).clone();
@@ -347,7 +353,7 @@ impl Exec<'_> {
             kind: "index",
             name: index.name.clone(),
             table: table.name.clone(),
-            sql: Some(stored(text).into()),
+            sql: Some(normalize_create(text).into()),
             temporary: table.temporary,
         });
         Ok(())
@@ -393,13 +399,13 @@ impl Exec<'_> {
         let Some(table) = self.image.schema.table_of_index(name).cloned() else {
             return match if_exists {
                 true => Ok(()),
-                false => Err(refuse(format!("no such index: {name}"))),
+                false => Err(sql_error(format!("no such index: {name}"))),
             };
         };
         let mut table = (*table).clone();
         let position = table.index(name).unwrap_or(0);
         if table.indexes[position].from_constraint {
-            return Err(refuse(
+            return Err(sql_error(
                 "index associated with UNIQUE or PRIMARY KEY constraint cannot be dropped",
             ));
         }
@@ -420,7 +426,10 @@ impl Exec<'_> {
         if self.image.schema.triggers.iter().any(same) {
             return match if_not_exists {
                 true => Ok(()),
-                false => Err(refuse(format!("trigger {} already exists", trigger.name))),
+                false => Err(sql_error(format!(
+                    "trigger {} already exists",
+                    trigger.name
+                ))),
             };
         }
         let schema = self.schema_mut();
@@ -429,7 +438,7 @@ impl Exec<'_> {
             kind: "trigger",
             name: trigger.name.clone(),
             table: trigger.table.clone(),
-            sql: Some(stored(text).into()),
+            sql: Some(normalize_create(text).into()),
             temporary: false,
         });
         Ok(())
@@ -441,10 +450,10 @@ impl Exec<'_> {
         if_not_exists: bool,
         text: &Arc<str>,
     ) -> Result<(), Stop> {
-        if let Some(message) = self.taken(&view.name, false) {
+        if let Some(message) = self.name_conflict(&view.name, false) {
             return match if_not_exists {
                 true => Ok(()),
-                false => Err(refuse(message)),
+                false => Err(sql_error(message)),
             };
         }
         let lower = view.name.to_ascii_lowercase();
@@ -454,7 +463,7 @@ impl Exec<'_> {
             kind: "view",
             name: view.name.clone(),
             table: view.name.clone(),
-            sql: Some(stored(text).into()),
+            sql: Some(normalize_create(text).into()),
             temporary: false,
         });
         Ok(())

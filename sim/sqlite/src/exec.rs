@@ -13,10 +13,10 @@ use crate::image::{Image, master_rows};
 use crate::optimizer;
 use crate::session::{Counts, Settings};
 use crate::table_info;
-use crate::tracing::Tracing;
-use crate::trigger::Firing;
+use crate::tracing::StatementTrace;
+use crate::trigger::TriggerContext;
 use rowlock_engine::server_ids::random;
-use rowlock_engine::trace::Condition;
+use rowlock_engine::trace::ScanPredicate;
 use rowlock_sql_mysql_sqlite::catalog::VirtualTable;
 use rowlock_sql_mysql_sqlite::catalog::{
     ConflictAction, ForeignKey, Index, KeyPart, Table, TableId,
@@ -25,13 +25,14 @@ use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::eval::Tuple;
 use rowlock_sql_mysql_sqlite::exec::storage::{
-    Access, Candidate, Choice, Host, Inserted, NewRow, Scan, SourcePlan, Stop, Storage, StoredRow,
+    AccessPath, AccessPlan, Candidate, Host, InsertOutcome, NewRow, Scan, SourcePlan, Stop,
+    Storage, StoredRow,
 };
 use rowlock_sql_mysql_sqlite::functions::table_function::TableFunction;
 use rowlock_sql_mysql_sqlite::plan::expr::{Comparison, Expr, HostFunction};
 use rowlock_sql_mysql_sqlite::plan::trigger::{Event, Time};
 use rowlock_sql_mysql_sqlite::plan::{Upsert, UpsertTarget};
-use rowlock_sql_mysql_sqlite::value::{as_int_cut, compare, sqlite_text, truth};
+use rowlock_sql_mysql_sqlite::value::{as_int_truncated, compare, sqlite_text, truth};
 
 /// Milliseconds from the beginning of Julian days to 1970-01-01.
 const EPOCH_JULIAN_MS: i64 = 210_866_760_000_000;
@@ -48,7 +49,7 @@ pub(super) struct Exec<'a> {
     /// Whose statement it is, and how many random numbers that session was given.
     pub(super) drawn: (SessionId, u64),
     /// What the constraint that refused asks for.
-    pub(super) action: Option<ConflictAction>,
+    pub(super) conflict_action: Option<ConflictAction>,
     /// Tables read and written.
     pub(super) reads: BTreeSet<TableId>,
     pub(super) writes: BTreeSet<TableId>,
@@ -57,9 +58,9 @@ pub(super) struct Exec<'a> {
     /// How deep actions of foreign keys are nested.
     pub(super) depth: u32,
     /// What it reads and writes, if somebody wants to know.
-    pub(super) tracing: Option<Tracing>,
+    pub(super) tracing: Option<StatementTrace>,
     /// Rows that the statement has written so far.
-    pub(super) done: i64,
+    pub(super) rows_written: i64,
     /// The triggers that run, outermost first.
     pub(super) firing: Vec<Arc<str>>,
     /// A trigger ended with `RAISE(IGNORE)`.
@@ -75,7 +76,7 @@ pub(super) struct Cursor {
 }
 
 /// A child, its foreign key, and the parent's columns that it refers to.
-pub(super) type Referring = (Arc<Table>, ForeignKey, Vec<usize>);
+pub(super) type ChildReference = (Arc<Table>, ForeignKey, Vec<usize>);
 
 impl<'a> Exec<'a> {
     pub(super) fn new(
@@ -93,13 +94,13 @@ impl<'a> Exec<'a> {
             settings,
             counts,
             drawn,
-            action: None,
+            conflict_action: None,
             reads: BTreeSet::new(),
             writes: BTreeSet::new(),
             read_clock: false,
             depth: 0,
             tracing: None,
-            done: 0,
+            rows_written: 0,
             firing: Vec::new(),
             ignored: false,
         }
@@ -114,7 +115,7 @@ impl<'a> Exec<'a> {
     fn random_blob(&mut self, args: &[Value]) -> Result<Value, Stop> {
         // `SQLITE_MAX_LENGTH`; less than one byte is one.
         const LONGEST: i64 = 1_000_000_000;
-        let length = args.first().map_or(0, as_int_cut).max(1);
+        let length = args.first().map_or(0, as_int_truncated).max(1);
         if length > LONGEST {
             return Err(errors::sqlite(18, "string or blob too big").into());
         }
@@ -128,12 +129,17 @@ impl<'a> Exec<'a> {
     }
 
     /// The value of an expression over one row.
-    pub(super) fn of_row(&mut self, expr: &Expr, row: &Row, rowid: i64) -> Result<Value, Stop> {
+    pub(super) fn eval_on_row(
+        &mut self,
+        expr: &Expr,
+        row: &Row,
+        rowid: i64,
+    ) -> Result<Value, Stop> {
         let tuple = Tuple {
             values: Arc::clone(row),
             rowid,
         };
-        Executor::new(self, Dialect::Sqlite).value_of_row(expr, tuple)
+        Executor::new(self, Dialect::Sqlite).value_for_row(expr, tuple)
     }
 
     /// The keys of a row in an index; `None` if a partial index leaves it out.
@@ -144,7 +150,7 @@ impl<'a> Exec<'a> {
         rowid: i64,
     ) -> Result<Option<Vec<Value>>, Stop> {
         if let Some(filter) = &index.filter
-            && truth(&self.of_row(filter, row, rowid)?) != Some(true)
+            && truth(&self.eval_on_row(filter, row, rowid)?) != Some(true)
         {
             return Ok(None);
         }
@@ -152,14 +158,14 @@ impl<'a> Exec<'a> {
         for key in &index.keys {
             keys.push(match &key.part {
                 KeyPart::Column(column) => row[*column].clone(),
-                KeyPart::Expr(expr) => self.of_row(expr, row, rowid)?,
+                KeyPart::Expr(expr) => self.eval_on_row(expr, row, rowid)?,
             });
         }
         Ok(Some(keys))
     }
 
     /// The rowids of a table in the order of an access path.
-    fn ordered(&mut self, table: &Table, access: &Access) -> Result<Vec<i64>, Stop> {
+    fn ordered_rowids(&mut self, table: &Table, access: &AccessPath) -> Result<Vec<i64>, Stop> {
         let rows: Vec<(i64, Row)> = self
             .image
             .data(table.id)
@@ -192,7 +198,7 @@ impl<'a> Exec<'a> {
         Ok(entries.into_iter().map(|(_, rowid)| rowid).collect())
     }
 
-    pub(super) fn stored(&self, table: &Table, rowid: i64) -> Option<StoredRow<i64>> {
+    pub(super) fn stored_row(&self, table: &Table, rowid: i64) -> Option<StoredRow<i64>> {
         let values = Arc::clone(self.image.row(table.id, rowid)?);
         Some(StoredRow {
             id: rowid,
@@ -202,13 +208,13 @@ impl<'a> Exec<'a> {
     }
 
     /// Another row with the same keys in a unique index.
-    fn duplicate(
+    fn find_duplicate(
         &mut self,
         table: &Table,
         index: &Index,
         row: &Row,
         rowid: i64,
-        but: Option<i64>,
+        except: Option<i64>,
     ) -> Result<Option<i64>, Stop> {
         let Some(keys) = self.index_keys(index, row, rowid)? else {
             return Ok(None);
@@ -221,7 +227,7 @@ impl<'a> Exec<'a> {
             .data(table.id)
             .rows
             .iter()
-            .filter(|(other, _)| Some(**other) != but)
+            .filter(|(other, _)| Some(**other) != except)
             .map(|(rowid, row)| (*rowid, Arc::clone(row)))
             .collect();
         for (other, row) in rows {
@@ -239,7 +245,7 @@ impl<'a> Exec<'a> {
         let data = self.image.data(table.id);
         let largest = data.rows.last_key_value().map_or(0, |(rowid, _)| *rowid);
         let largest = match table.autoincrement {
-            true => largest.max(self.largest_ever(table)),
+            true => largest.max(self.max_used_rowid(table)),
             false => largest,
         };
         match largest.max(0).checked_add(1) {
@@ -252,19 +258,19 @@ impl<'a> Exec<'a> {
         }
     }
 
-    fn put(&mut self, table: &Table, rowid: i64, row: Row) {
+    fn put_row(&mut self, table: &Table, rowid: i64, row: Row) {
         if let Some(tracing) = &mut self.tracing {
             let old = self.image.row(table.id, rowid);
-            tracing.write(table, old, Some(&row));
+            tracing.record_write(table, old, Some(&row));
         }
         self.image.data_mut(table.id).rows.insert(rowid, row);
         self.writes.insert(table.id);
     }
 
-    fn take(&mut self, table: &Table, rowid: i64) {
+    fn remove_row(&mut self, table: &Table, rowid: i64) {
         if let Some(tracing) = &mut self.tracing {
             let old = self.image.row(table.id, rowid);
-            tracing.write(table, old, None);
+            tracing.record_write(table, old, None);
         }
         self.image.data_mut(table.id).rows.remove(&rowid);
         self.writes.insert(table.id);
@@ -282,7 +288,7 @@ impl<'a> Exec<'a> {
         match or.unwrap_or(declared) {
             ConflictAction::Ignore => Ok(false),
             ConflictAction::Replace => Ok(true),
-            action => Err(self.refuse(action, duplicate_error(table, index))),
+            action => Err(self.on_constraint_violation(action, duplicate_error(table, index))),
         }
     }
 
@@ -291,9 +297,9 @@ impl<'a> Exec<'a> {
         let Some(old) = self.image.row(table.id, rowid).cloned() else {
             return Ok(());
         };
-        self.take(table, rowid);
+        self.remove_row(table, rowid);
         if self.settings.foreign_keys {
-            self.parent_changed(table, &old, None)?;
+            self.apply_foreign_key_actions(table, &old, None)?;
         }
         Ok(())
     }
@@ -330,7 +336,7 @@ pub(super) fn duplicate_error(table: &Table, index: Option<&Index>) -> DbError {
 /// The order of two records of an index.
 pub(super) fn compare_keys(index: &Index, a: &[Value], b: &[Value]) -> Ordering {
     for (key, (a, b)) in index.keys.iter().zip(a.iter().zip(b)) {
-        let by = Comparison::Classes {
+        let by = Comparison::StorageClass {
             left: None,
             right: None,
             collation: key.collation,
@@ -360,7 +366,7 @@ impl Host for Exec<'_> {
                 self.ignored = action == ConflictAction::Ignore;
                 let message = args.first().map(sqlite_text).unwrap_or_default();
                 // `SQLITE_CONSTRAINT_TRIGGER`.
-                return Err(self.refuse(action, errors::sqlite(1811, &*message)));
+                return Err(self.on_constraint_violation(action, errors::sqlite(1811, &*message)));
             }
             HostFunction::JulianNow => {
                 self.read_clock = true;
@@ -403,22 +409,22 @@ impl Storage for Exec<'_> {
         self.tracing.is_some()
     }
 
-    fn trace_search(
+    fn trace_scan(
         &mut self,
         _: &Cursor,
         table: &Table,
-        condition: Condition,
+        condition: ScanPredicate,
         read: &[StoredRow<i64>],
     ) {
         if let Some(tracing) = &mut self.tracing {
-            tracing.search(table, condition, read);
+            tracing.record_scan(table, condition, read);
         }
     }
 
-    fn choose(&mut self, plan: &SourcePlan<'_>) -> Result<Choice, Stop> {
+    fn choose(&mut self, plan: &SourcePlan<'_>) -> Result<AccessPlan, Stop> {
         // The choice follows from the statement alone: numbers of rows are not known without `ANALYZE`.
-        let chosen = plan.source.chosen.recall(plan, 0, || {
-            optimizer::choose(plan).map(|choice| (choice, Vec::new()))
+        let chosen = plan.source.path_cache.get_or_choose(plan, 0, || {
+            optimizer::choose_plan(plan).map(|choice| (choice, Vec::new()))
         });
         Ok(chosen?.0)
     }
@@ -442,7 +448,7 @@ impl Storage for Exec<'_> {
         }
         Ok(Cursor {
             table: scan.table.id,
-            rowids: self.ordered(scan.table, scan.access)?,
+            rowids: self.ordered_rowids(scan.table, scan.access)?,
             at: 0,
         })
     }
@@ -478,10 +484,10 @@ impl Storage for Exec<'_> {
         row: NewRow,
         or: Option<ConflictAction>,
         upserts: &[Upsert],
-    ) -> Result<Inserted<i64>, Stop> {
-        self.check_child(table)?;
-        let asked = row.rowid.filter(|_| !table.without_rowid);
-        let rowid = match asked {
+    ) -> Result<InsertOutcome<i64>, Stop> {
+        self.check_parent_keys(table)?;
+        let explicit_rowid = row.rowid.filter(|_| !table.without_rowid);
+        let rowid = match explicit_rowid {
             Some(rowid) => rowid,
             None => self.next_rowid(table)?,
         };
@@ -490,17 +496,17 @@ impl Storage for Exec<'_> {
             values[alias] = Value::Int(rowid);
         }
         if !self.image.schema.triggers.is_empty() {
-            let firing = Firing {
+            let firing = TriggerContext {
                 time: Time::Before,
                 event: Event::Insert,
                 // A number that is still to be given is -1.
-                new: Some((&values, asked.unwrap_or(-1))),
+                new: Some((&values, explicit_rowid.unwrap_or(-1))),
                 old: None,
                 changed: &[],
                 or,
             };
             if !self.fire(table, &firing)? {
-                return Ok(Inserted::Skipped);
+                return Ok(InsertOutcome::Skipped);
             }
         }
         let values: Row = values.into();
@@ -512,21 +518,21 @@ impl Storage for Exec<'_> {
                 break;
             };
             let index = &table.indexes[number];
-            let found = self.duplicate(table, index, &values, rowid, None)?;
-            if let Some(existing) = found.and_then(|other| self.stored(table, other))
+            let found = self.find_duplicate(table, index, &values, rowid, None)?;
+            if let Some(existing) = found.and_then(|other| self.stored_row(table, other))
                 && let Some(clause) = handler(Some(number))
             {
-                return Ok(Inserted::Conflict(clause, existing));
+                return Ok(InsertOutcome::Conflict(clause, existing));
             }
         }
-        if asked.is_some()
-            && let Some(existing) = self.stored(table, rowid)
+        if explicit_rowid.is_some()
+            && let Some(existing) = self.stored_row(table, rowid)
         {
             if let Some(clause) = handler(None) {
-                return Ok(Inserted::Conflict(clause, existing));
+                return Ok(InsertOutcome::Conflict(clause, existing));
             }
             match self.on_duplicate(table, None, or)? {
-                false => return Ok(Inserted::Skipped),
+                false => return Ok(InsertOutcome::Skipped),
                 true => {
                     self.delete_row(table, rowid)?;
                     replaced += 1;
@@ -534,19 +540,20 @@ impl Storage for Exec<'_> {
             }
         }
         for (number, index) in check_order(table, or) {
-            let Some(other) = self.duplicate(table, index, &values, rowid, Some(rowid))? else {
+            let Some(other) = self.find_duplicate(table, index, &values, rowid, Some(rowid))?
+            else {
                 continue;
             };
             if let (Some(clause), Some(existing)) =
-                (handler(Some(number)), self.stored(table, other))
+                (handler(Some(number)), self.stored_row(table, other))
             {
-                return Ok(Inserted::Conflict(clause, existing));
+                return Ok(InsertOutcome::Conflict(clause, existing));
             }
             match self.on_duplicate(table, Some(index), or)? {
                 false => {
                     // The number is given, although the row is not there.
-                    self.note_number(table, rowid);
-                    return Ok(Inserted::Skipped);
+                    self.record_rowid(table, rowid);
+                    return Ok(InsertOutcome::Skipped);
                 }
                 true => {
                     self.delete_row(table, other)?;
@@ -554,20 +561,20 @@ impl Storage for Exec<'_> {
                 }
             }
         }
-        self.put(table, rowid, Arc::clone(&values));
-        self.note_number(table, rowid);
-        self.done += 1;
+        self.put_row(table, rowid, Arc::clone(&values));
+        self.record_rowid(table, rowid);
+        self.rows_written += 1;
         if !table.without_rowid {
             self.counts.last_insert_rowid = rowid;
         }
-        let inserted = self.stored(table, rowid);
+        let inserted = self.stored_row(table, rowid);
         self.after_write(table, (&values, rowid), None, &[], or)?;
         let Some(stored) = inserted else {
             panic!("a row is gone right after it was inserted")
         };
         Ok(match replaced {
-            0 => Inserted::Done(stored),
-            count => Inserted::Replaced(stored, count),
+            0 => InsertOutcome::Done(stored),
+            count => InsertOutcome::Replaced(stored, count),
         })
     }
 
@@ -584,7 +591,7 @@ impl Storage for Exec<'_> {
             .iter()
             .any(|key| key.columns.iter().any(|c| changed.contains(c)))
         {
-            self.check_child(table)?;
+            self.check_parent_keys(table)?;
         }
         let Some(new) = self.before_update(table, row, new, changed, or)? else {
             return Ok(None);
@@ -601,7 +608,8 @@ impl Storage for Exec<'_> {
             }
         }
         for (_, index) in check_order(table, or) {
-            let Some(other) = self.duplicate(table, index, &values, rowid, Some(row.id))? else {
+            let Some(other) = self.find_duplicate(table, index, &values, rowid, Some(row.id))?
+            else {
                 continue;
             };
             match self.on_duplicate(table, Some(index), or)? {
@@ -612,17 +620,17 @@ impl Storage for Exec<'_> {
         let Some(old) = self.image.row(table.id, row.id).cloned() else {
             return Ok(None);
         };
-        if old == values && rowid == row.id && leaves_pages(table, changed) {
+        if old == values && rowid == row.id && writes_no_pages(table, changed) {
             // The same bytes are not written again: the transaction stays clean.
-            return Ok(self.stored(table, rowid));
+            return Ok(self.stored_row(table, rowid));
         }
-        self.done += 1;
-        self.take(table, row.id);
-        self.put(table, rowid, Arc::clone(&values));
+        self.rows_written += 1;
+        self.remove_row(table, row.id);
+        self.put_row(table, rowid, Arc::clone(&values));
         if self.settings.foreign_keys {
-            self.parent_changed(table, &old, Some(&values))?;
+            self.apply_foreign_key_actions(table, &old, Some(&values))?;
         }
-        let updated = self.stored(table, rowid);
+        let updated = self.stored_row(table, rowid);
         let before = Some((&old, row.id));
         self.after_write(table, (&values, rowid), before, changed, or)?;
         Ok(updated)
@@ -634,11 +642,11 @@ impl Storage for Exec<'_> {
         row: &StoredRow<i64>,
         _ignore: bool,
     ) -> Result<bool, Stop> {
-        self.delete_fired(table, row.id)
+        self.delete_with_triggers(table, row.id)
     }
 
     fn reread(&mut self, table: &Arc<Table>, row: &StoredRow<i64>) -> Option<StoredRow<i64>> {
-        self.stored(table, row.id)
+        self.stored_row(table, row.id)
     }
 
     fn virtual_rows(&mut self, table: &VirtualTable) -> Result<Vec<Row>, Stop> {
@@ -650,7 +658,7 @@ impl Storage for Exec<'_> {
     fn function_rows(&mut self, function: TableFunction, args: &[Value]) -> Result<Vec<Row>, Stop> {
         let name = args.first().map(sqlite_text);
         if function == TableFunction::ForeignKeyCheck {
-            return foreign_key::dangling(&self.image, name.as_deref());
+            return foreign_key::foreign_key_check(&self.image, name.as_deref());
         }
         Ok(match name {
             Some(name) => table_info::rows(&self.image.schema, function, &name),
@@ -658,19 +666,19 @@ impl Storage for Exec<'_> {
         })
     }
 
-    fn refuse(&mut self, action: ConflictAction, error: DbError) -> Stop {
-        self.action = Some(action);
+    fn on_constraint_violation(&mut self, action: ConflictAction, error: DbError) -> Stop {
+        self.conflict_action = Some(action);
         error.into()
     }
 
-    fn collect_first(&self, _table: &Table, _access: &Access, _changed: &[usize]) -> bool {
+    fn must_collect_first(&self, _table: &Table, _access: &AccessPath, _changed: &[usize]) -> bool {
         true
     }
 }
 
 /// Whether an update that changes no value writes no page: a record of a rowid table is compared with
 /// the old one, but the entries of an index whose columns are assigned are deleted and inserted.
-fn leaves_pages(table: &Table, changed: &[usize]) -> bool {
+fn writes_no_pages(table: &Table, changed: &[usize]) -> bool {
     let touches = |index: &Index| {
         index.filter.is_some()
             || index

@@ -16,18 +16,18 @@ use rowlock_sql_mysql_sqlite::plan::expr::Comparison;
 use rowlock_sql_mysql_sqlite::value::compare;
 
 /// `SQLITE_CONSTRAINT_FOREIGNKEY`.
-pub(super) fn failed() -> DbError {
+pub(super) fn violation_error() -> DbError {
     errors::sqlite(787, "FOREIGN KEY constraint failed")
 }
 
 /// `RESTRICT` is a trigger that refuses: `SQLITE_CONSTRAINT_TRIGGER`.
-pub(super) fn restricted() -> DbError {
+pub(super) fn restrict_error() -> DbError {
     errors::sqlite(1811, "FOREIGN KEY constraint failed")
 }
 
 /// Which constraints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Which {
+pub(super) enum CheckTiming {
     Immediate,
     Deferred,
 }
@@ -64,7 +64,7 @@ pub(super) fn parent_columns(key: &ForeignKey, parent: &Table) -> Option<Vec<usi
 }
 
 /// The error of a key without a parent key to refer to.
-pub(super) fn mismatch(child: &Table, key: &ForeignKey) -> DbError {
+pub(super) fn mismatch_error(child: &Table, key: &ForeignKey) -> DbError {
     errors::sqlite(
         1,
         format!(
@@ -81,11 +81,16 @@ pub(super) fn child_values(key: &ForeignKey, row: &Row) -> Option<Vec<Value>> {
 }
 
 /// Whether a row of the parent has these values, compared as the parent's columns are.
-pub(super) fn refers(parent: &Table, columns: &[usize], values: &[Value], row: &Row) -> bool {
+pub(super) fn matches_parent(
+    parent: &Table,
+    columns: &[usize],
+    values: &[Value],
+    row: &Row,
+) -> bool {
     columns.iter().zip(values).all(|(column, value)| {
         let definition = &parent.columns[*column];
         let affinity = Some(definition.affinity());
-        let by = Comparison::Classes {
+        let by = Comparison::StorageClass {
             left: affinity,
             right: affinity,
             collation: definition.collation,
@@ -95,22 +100,22 @@ pub(super) fn refers(parent: &Table, columns: &[usize], values: &[Value], row: &
 }
 
 /// How many child rows refer to no parent.
-pub(super) fn violations(image: &Image, which: Which, settings: Settings) -> usize {
+pub(super) fn count_violations(image: &Image, timing: CheckTiming, settings: Settings) -> usize {
     let mut count = 0;
     for child in image.schema.tables.values() {
         for key in &child.foreign_keys {
             let deferred = key.deferred || settings.defer_foreign_keys;
-            if deferred != (which == Which::Deferred) {
+            if deferred != (timing == CheckTiming::Deferred) {
                 continue;
             }
-            count += of_key(image, child, key).count();
+            count += orphan_rowids(image, child, key).count();
         }
     }
     count
 }
 
 /// The rows of a child that refer to no parent.
-fn of_key<'i>(
+fn orphan_rowids<'i>(
     image: &'i Image,
     child: &Arc<Table>,
     key: &'i ForeignKey,
@@ -128,15 +133,15 @@ fn of_key<'i>(
             return true;
         };
         let mut parents = image.data(parent.id).rows.values();
-        !parents.any(|row| refers(parent, &columns, &values, row))
+        !parents.any(|row| matches_parent(parent, &columns, &values, row))
     };
     rows.filter(move |(_, row)| dangling(row))
         .map(|(rowid, _)| *rowid)
 }
 
 /// `PRAGMA foreign_key_check`: the rows that refer to nothing, of one table or of all.
-pub(super) fn dangling(image: &Image, of: Option<&str>) -> Result<Vec<Row>, Stop> {
-    let children: Vec<&Arc<Table>> = match of {
+pub(super) fn foreign_key_check(image: &Image, table_name: Option<&str>) -> Result<Vec<Row>, Stop> {
+    let children: Vec<&Arc<Table>> = match table_name {
         Some(name) => match image.schema.table(name) {
             Some(table) => vec![table],
             None => return Err(errors::sqlite(1, format!("no such table: {name}")).into()),
@@ -150,7 +155,7 @@ pub(super) fn dangling(image: &Image, of: Option<&str>) -> Result<Vec<Row>, Stop
     for child in children {
         // The newest key is number 0.
         for (number, key) in child.foreign_keys.iter().rev().enumerate() {
-            for rowid in of_key(image, child, key) {
+            for rowid in orphan_rowids(image, child, key) {
                 let rowid = match child.without_rowid {
                     true => Value::Null,
                     false => Value::Int(rowid),

@@ -51,7 +51,7 @@ pub(super) struct SchemaEntry {
 }
 
 /// Under which name a table of the file is kept while a temporary one with its name is in front of it.
-fn behind(lower: &str) -> String {
+fn shadowed_key(lower: &str) -> String {
     format!("\0{lower}")
 }
 
@@ -67,10 +67,14 @@ impl Schema {
     }
 
     /// The table of the file, or the temporary one, with this name.
-    pub(super) fn own(&self, name: &str, temporary: bool) -> Option<&Arc<Table>> {
+    pub(super) fn table_in(&self, name: &str, temporary: bool) -> Option<&Arc<Table>> {
         let lower = name.to_ascii_lowercase();
         let found = self.tables.get(&lower).filter(|t| t.temporary == temporary);
-        found.or_else(|| self.tables.get(&behind(&lower)).filter(|_| !temporary))
+        found.or_else(|| {
+            self.tables
+                .get(&shadowed_key(&lower))
+                .filter(|_| !temporary)
+        })
     }
 
     /// Puts a table in the place of the one with its name.
@@ -79,9 +83,9 @@ impl Schema {
         let first = self.tables.get(&lower).cloned();
         match first.filter(|first| first.temporary != table.temporary) {
             None => self.tables.insert(lower, table),
-            Some(_) if !table.temporary => self.tables.insert(behind(&lower), table),
+            Some(_) if !table.temporary => self.tables.insert(shadowed_key(&lower), table),
             Some(first) => {
-                self.tables.insert(behind(&lower), first);
+                self.tables.insert(shadowed_key(&lower), first);
                 self.tables.insert(lower, table)
             }
         };
@@ -90,7 +94,7 @@ impl Schema {
     /// Takes a table away.
     pub(super) fn remove(&mut self, name: &str, temporary: bool) {
         let lower = name.to_ascii_lowercase();
-        let hidden = self.tables.remove(&behind(&lower));
+        let hidden = self.tables.remove(&shadowed_key(&lower));
         let first = self.tables.get(&lower);
         // Else it was the one behind.
         if first.is_some_and(|first| first.temporary == temporary) {
@@ -132,12 +136,12 @@ impl Schema {
 
 /// The temporary tables of a connection.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Temporary {
+pub(super) struct TempTables {
     tables: Vec<(Arc<Table>, Rc<TableData>)>,
     entries: Vec<SchemaEntry>,
 }
 
-impl Temporary {
+impl TempTables {
     pub(super) fn is_empty(&self) -> bool {
         self.tables.is_empty()
     }
@@ -177,12 +181,12 @@ pub(super) struct Image {
     pub(super) schema: Rc<Schema>,
     tables: BTreeMap<TableId, Rc<TableData>>,
     /// `PRAGMA user_version` and `PRAGMA application_id`.
-    pub(super) numbers: [i32; 2],
+    pub(super) header_fields: [i32; 2],
 }
 
 impl Image {
     /// What a connection sees: the file with its temporary tables in front.
-    pub(super) fn with(mut self, temporary: &Temporary) -> Image {
+    pub(super) fn with_temp_tables(mut self, temporary: &TempTables) -> Image {
         if temporary.is_empty() {
             return self;
         }
@@ -197,9 +201,9 @@ impl Image {
 
     /// Parts what a connection sees again. `file` is the schema of the file as it was; it stays the same
     /// value if nothing in it was changed.
-    pub(super) fn part(mut self, file: &Rc<Schema>) -> (Image, Temporary) {
+    pub(super) fn split_temp_tables(mut self, file: &Rc<Schema>) -> (Image, TempTables) {
         if Rc::ptr_eq(&self.schema, file) {
-            return (self, Temporary::default());
+            return (self, TempTables::default());
         }
         let is_own = |table: &&Arc<Table>| table.temporary;
         let own: Vec<Arc<Table>> = self
@@ -210,7 +214,7 @@ impl Image {
             .cloned()
             .collect();
         let schema = Rc::make_mut(&mut self.schema);
-        let mut temporary = Temporary::default();
+        let mut temporary = TempTables::default();
         for table in own {
             schema.remove(&table.name, true);
             let data = self.tables.remove(&table.id).unwrap_or_default();
@@ -262,7 +266,7 @@ impl Image {
     pub(super) fn digest(&self) -> u128 {
         let mut digest = Digest::new(0x696d_6167);
         self.schema.hash(&mut digest);
-        self.numbers.hash(&mut digest);
+        self.header_fields.hash(&mut digest);
         for (table, data) in &self.tables {
             table.hash(&mut digest);
             digest.wide(data.digest());
@@ -300,8 +304,8 @@ impl Catalog for Image {
         let space = schema.map(str::to_ascii_lowercase);
         let table = match space.as_deref() {
             None => self.schema.tables.get(&lower),
-            Some("main") => self.schema.own(name, false),
-            Some("temp") => self.schema.own(name, true),
+            Some("main") => self.schema.table_in(name, false),
+            Some("temp") => self.schema.table_in(name, true),
             Some(_) => return None,
         };
         if let Some(table) = table {
@@ -311,7 +315,7 @@ impl Catalog for Image {
         if let Some(view) = self.schema.views.get(&lower).filter(|_| !is_temp) {
             return Some(Relation::View(Arc::clone(view)));
         }
-        let master = |name| Some(Relation::Virtual(Arc::new(master(name))));
+        let master = |name| Some(Relation::Virtual(Arc::new(master_table(name))));
         match &*lower {
             "sqlite_temp_master" | "sqlite_temp_schema" => master(TEMP_MASTER),
             "sqlite_master" | "sqlite_schema" if is_temp => master(TEMP_MASTER),
@@ -331,7 +335,7 @@ const MASTER: &str = "sqlite_master";
 const TEMP_MASTER: &str = "sqlite_temp_master";
 
 /// `sqlite_master`, without the page numbers of the roots.
-fn master(name: &str) -> VirtualTable {
+fn master_table(name: &str) -> VirtualTable {
     let text = || DeclaredType::Sqlite {
         name: "TEXT".into(),
         affinity: Affinity::Text,

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rustc_hash::FxHashMap;
 
-use self::database::{Ids, Script};
+use self::database::{Script, StatementIds};
 use self::image::Schema;
 pub use self::object::{Counters, Key, Object};
 use self::object::{File, Inner};
@@ -53,15 +53,15 @@ pub struct Sqlite {
     prepared: Vec<Script>,
     /// Their texts.
     texts: Vec<Arc<str>>,
-    ids: Ids,
+    ids: StatementIds,
     scripts: FxHashMap<Arc<str>, Script>,
     /// Plans of statements, by the statement's address, each for one schema.
-    plans: FxHashMap<usize, Planned>,
+    plans: FxHashMap<usize, CachedPlan>,
 }
 
 /// The plan of a statement.
 #[derive(Clone, Debug)]
-struct Planned {
+struct CachedPlan {
     /// Kept so that no other statement can come to lie at its address.
     _statement: Rc<Parsed>,
     schema: Rc<Schema>,
@@ -94,7 +94,7 @@ impl Sqlite {
 
     /// The same with a write-ahead log (`PRAGMA journal_mode = wal`).
     #[must_use]
-    pub fn with_log(mut self) -> Sqlite {
+    pub fn with_wal(mut self) -> Sqlite {
         self.file_mut().wal = true;
         self
     }
@@ -149,9 +149,9 @@ impl Sqlite {
     /// A commit makes snapshots old: what decides their fate has changed; so has what `PRAGMA data_version`
     /// will tell.
     fn touch_sessions(&mut self) {
-        let tells = self.world.is_exact();
+        let is_exact = self.world.is_exact();
         for session in self.sessions() {
-            if tells || self.session(session).snapshot.is_some() {
+            if is_exact || self.session(session).snapshot.is_some() {
                 let slot = self.slot(session);
                 self.world.touch(slot);
             }

@@ -7,7 +7,7 @@ use rowlock_model::schedule::SessionId;
 
 use crate::image::Image;
 use crate::session::SessionState;
-use crate::wal::Log;
+use crate::wal::Wal;
 use rowlock_engine::world::{self, Digest, World};
 
 /// What names an object.
@@ -31,7 +31,7 @@ pub(super) struct File {
     /// `journal_mode = wal`.
     pub(super) wal: bool,
     /// What is in that log.
-    pub(super) log: Log,
+    pub(super) log: Wal,
 }
 
 /// An object of the world.
@@ -60,7 +60,7 @@ impl world::Object for Object {
     type Counters = Counters;
 
     #[inline]
-    fn number_of(key: &Key) -> Option<usize> {
+    fn dense_index(key: &Key) -> Option<usize> {
         Some(match key {
             Key::File => 0,
             Key::Clock => 1,

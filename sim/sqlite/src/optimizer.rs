@@ -8,10 +8,10 @@
 
 use rowlock_model::DbError;
 
-use rowlock_sql_mysql_sqlite::bind::{at_entry, may_be_absent};
+use rowlock_sql_mysql_sqlite::bind::{nullable_entries, rebase_to_entry};
 use rowlock_sql_mysql_sqlite::catalog::{Index, KeyPart, Table};
 use rowlock_sql_mysql_sqlite::errors;
-use rowlock_sql_mysql_sqlite::exec::storage::{Access, Choice, SourcePlan};
+use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, AccessPlan, SourcePlan};
 use rowlock_sql_mysql_sqlite::plan::expr::{Compare, Expr};
 use rowlock_sql_mysql_sqlite::plan::query::{
     From, HintKind, Join, KeyCondition, KeyOp, RangeEntry, RangeKind, SortBy, SortKey, Source,
@@ -19,12 +19,12 @@ use rowlock_sql_mysql_sqlite::plan::query::{
 use rowlock_sql_mysql_sqlite::types::{Affinity, DeclaredType};
 
 /// Rows of a table that was never analysed.
-const ROWS: f64 = 1_048_576.0;
+const DEFAULT_ROWS: f64 = 1_048_576.0;
 
 /// One way to read an entry.
 #[derive(Clone, Debug)]
-struct Path {
-    access: Access,
+struct CostedPath {
+    access: AccessPath,
     /// What one reading costs, in steps.
     cost: f64,
     /// How many rows it gives.
@@ -34,23 +34,23 @@ struct Path {
 }
 
 /// Decides how a source is read.
-pub(super) fn choose(plan: &SourcePlan<'_>) -> Result<Choice, DbError> {
+pub(super) fn choose_plan(plan: &SourcePlan<'_>) -> Result<AccessPlan, DbError> {
     let source = plan.source;
     let count = source.range.len();
     let order = best_order(plan)?;
-    let mut access = vec![Access::all(); count];
+    let mut access = vec![AccessPath::full_scan(); count];
     let mut bound = 0;
     let mut sorted = plan.order.is_empty();
-    for (place, entry) in order.iter().enumerate() {
-        if let Some(path) = best_path(plan, *entry, bound, place == 0)? {
-            if place == 0 && count == 1 {
+    for (position, entry) in order.iter().enumerate() {
+        if let Some(path) = best_path(plan, *entry, bound, position == 0)? {
+            if position == 0 && count == 1 {
                 sorted |= path.ordered;
             }
             access[*entry] = path.access;
         }
         bound |= 1 << entry;
     }
-    Ok(Choice {
+    Ok(AccessPlan {
         order,
         access,
         sorted,
@@ -63,7 +63,7 @@ fn best_order(plan: &SourcePlan<'_>) -> Result<Vec<usize>, DbError> {
     let count = plan.source.range.len();
     let written: Vec<usize> = (0..count).collect();
     if let Some(from) = plan.source.from.as_ref().filter(|from| is_fixed(from)) {
-        return Ok(as_joined(from));
+        return Ok(loop_order(from));
     }
     if !(2..=5).contains(&count) {
         return Ok(written);
@@ -84,9 +84,9 @@ fn best_order(plan: &SourcePlan<'_>) -> Result<Vec<usize>, DbError> {
         let mut bound = 0;
         let mut rows = 1.0;
         let mut cost = 0.0;
-        for (place, entry) in order.iter().enumerate() {
-            let path = best_path(plan, *entry, bound, place == 0)?;
-            let (each, gives) = match (path, &plan.source.range[*entry].kind) {
+        for (position, entry) in order.iter().enumerate() {
+            let path = best_path(plan, *entry, bound, position == 0)?;
+            let (each, output_rows) = match (path, &plan.source.range[*entry].kind) {
                 (Some(path), _) => (path.cost, path.rows),
                 (None, RangeKind::Function { uses, .. }) if uses & !bound != 0 => {
                     (f64::INFINITY, 1.0)
@@ -96,7 +96,7 @@ fn best_order(plan: &SourcePlan<'_>) -> Result<Vec<usize>, DbError> {
                 (None, _) => (1_000.0, 1_000.0),
             };
             cost += rows * each;
-            rows *= gives;
+            rows *= output_rows;
             bound |= 1 << entry;
         }
         if best.as_ref().is_none_or(|(least, _)| cost < *least) {
@@ -107,7 +107,7 @@ fn best_order(plan: &SourcePlan<'_>) -> Result<Vec<usize>, DbError> {
 }
 
 /// What is not NULL if a condition is true.
-fn never_null(condition: &Expr) -> Vec<&Expr> {
+fn non_null_operands(condition: &Expr) -> Vec<&Expr> {
     match condition {
         Expr::Compare { op, sides, .. } if !matches!(op, Compare::Is | Compare::IsNot) => {
             vec![&sides.0, &sides.1]
@@ -126,10 +126,10 @@ fn never_null(condition: &Expr) -> Vec<&Expr> {
 }
 
 /// The entries in the order of their loops: as written, but the sides of a right join have changed places.
-fn as_joined(from: &From) -> Vec<usize> {
+fn loop_order(from: &From) -> Vec<usize> {
     match from {
         From::Entry(entry) => vec![*entry],
-        From::Join { left, right, .. } => [as_joined(left), as_joined(right)].concat(),
+        From::Join { left, right, .. } => [loop_order(left), loop_order(right)].concat(),
     }
 }
 
@@ -151,7 +151,7 @@ fn best_path(
     number: usize,
     bound: u64,
     first: bool,
-) -> Result<Option<Path>, DbError> {
+) -> Result<Option<CostedPath>, DbError> {
     let entry = &plan.source.range[number];
     let RangeKind::Table(table) = &entry.kind else {
         return Ok(None);
@@ -160,7 +160,7 @@ fn best_path(
         true => plan.order,
         false => &[],
     };
-    let look = Look {
+    let builder = PathBuilder {
         source: plan.source,
         entry,
         number,
@@ -169,7 +169,7 @@ fn best_path(
         order,
         limit: plan.limit,
     };
-    let mut best: Option<Path> = None;
+    let mut best: Option<CostedPath> = None;
     let forced = entry.hints.iter().find(|h| h.kind == HintKind::Force);
     let ignored = |index: usize| {
         entry
@@ -179,19 +179,19 @@ fn best_path(
     };
     let mut paths = Vec::new();
     if forced.is_none() {
-        paths.extend(look.by_rowid());
+        paths.extend(builder.rowid_path());
     }
     for index in 0..table.indexes.len() {
         let wanted = forced.is_none_or(|hint| hint.indexes.contains(&index));
         if wanted && !ignored(index) {
-            paths.extend(look.by_index(index));
+            paths.extend(builder.index_path(index));
         }
     }
     for path in paths {
-        let total = path.cost + look.sorting(&path);
+        let total = path.cost + builder.sort_cost(&path);
         let better = best
             .as_ref()
-            .is_none_or(|known| total < known.cost + look.sorting(known));
+            .is_none_or(|known| total < known.cost + builder.sort_cost(known));
         if better {
             best = Some(path);
         }
@@ -203,7 +203,7 @@ fn best_path(
     }
 }
 
-struct Look<'p> {
+struct PathBuilder<'p> {
     source: &'p Source,
     entry: &'p RangeEntry,
     number: usize,
@@ -213,9 +213,12 @@ struct Look<'p> {
     limit: Option<u64>,
 }
 
-impl Look<'_> {
+impl PathBuilder<'_> {
     /// Conditions on a key whose operands are bound.
-    fn on(&self, is_key: impl Fn(&KeyCondition) -> bool) -> Vec<(usize, &KeyCondition)> {
+    fn usable_conditions(
+        &self,
+        is_key: impl Fn(&KeyCondition) -> bool,
+    ) -> Vec<(usize, &KeyCondition)> {
         let conditions = self.entry.conditions.iter().enumerate();
         conditions
             .filter(|(_, c)| c.uses & !self.bound == 0 && is_key(c))
@@ -223,11 +226,11 @@ impl Look<'_> {
     }
 
     /// What it costs to sort what a path gives, if that is necessary.
-    fn sorting(&self, path: &Path) -> f64 {
+    fn sort_cost(&self, path: &CostedPath) -> f64 {
         if self.order.is_empty() || path.ordered {
             return 0.0;
         }
-        let rows = self.kept(path);
+        let rows = self.output_rows(path);
         let (copies, depth) = match self.limit {
             Some(limit) => (6.0, (limit as f64).min(rows)),
             None => (3.0, rows),
@@ -238,32 +241,33 @@ impl Look<'_> {
     /// How many rows of a path the other conditions keep (`whereLoopOutputAdjust`): one equality with
     /// a constant keeps a quarter of the table, or half if the constant is -1, 0 or 1; every condition
     /// takes a few.
-    fn kept(&self, path: &Path) -> f64 {
+    fn output_rows(&self, path: &CostedPath) -> f64 {
         let used: Vec<Option<usize>> = path
             .access
             .conditions
             .iter()
-            .map(|place| self.entry.conditions[*place].conjunct)
+            .map(|position| self.entry.conditions[*position].conjunct)
             .collect();
         let mut rows = path.rows;
-        let mut most = ROWS;
-        for (place, conjunct) in self.source.filter.iter().enumerate() {
-            if conjunct.uses & (1 << self.number) == 0 || used.contains(&Some(place)) {
+        let mut max_rows = DEFAULT_ROWS;
+        for (position, conjunct) in self.source.filter.iter().enumerate() {
+            if conjunct.uses & (1 << self.number) == 0 || used.contains(&Some(position)) {
                 continue;
             }
             rows *= 0.93;
             let equality = self.entry.conditions.iter().find(|condition| {
-                condition.conjunct == Some(place) && matches!(condition.op, KeyOp::Eq | KeyOp::Is)
+                condition.conjunct == Some(position)
+                    && matches!(condition.op, KeyOp::Eq | KeyOp::Is)
             });
             if let Some(condition) = equality {
                 let small = matches!(
                     condition.operands[..],
                     [Expr::Const(rowlock_model::Value::Int(-1..=1))]
                 );
-                most = most.min(ROWS / if small { 2.0 } else { 4.0 });
+                max_rows = max_rows.min(DEFAULT_ROWS / if small { 2.0 } else { 4.0 });
             }
         }
-        rows.min(most).max(1.0)
+        rows.min(max_rows).max(1.0)
     }
 
     /// How much narrower the records of an index are than those of its table, as a cost a record.
@@ -279,7 +283,7 @@ impl Look<'_> {
     }
 
     /// The table itself, by rowid.
-    fn by_rowid(&self) -> Option<Path> {
+    fn rowid_path(&self) -> Option<CostedPath> {
         if self.table.without_rowid {
             return None;
         }
@@ -287,21 +291,21 @@ impl Look<'_> {
         let is_rowid = |c: &KeyCondition| {
             matches!(c.expr, Expr::Rowid { .. }) || (c.column.is_some() && c.column == alias)
         };
-        let found = self.on(is_rowid);
-        let place_of = |ops: &[KeyOp]| found.iter().find(|(_, c)| ops.contains(&c.op));
-        let mut access = Access::all();
-        let (mut cost, mut rows) = (ROWS * 3.0, ROWS);
-        if let Some((place, _)) = place_of(&[KeyOp::Eq, KeyOp::Is]) {
-            access.conditions.push(*place);
+        let found = self.usable_conditions(is_rowid);
+        let find_condition = |ops: &[KeyOp]| found.iter().find(|(_, c)| ops.contains(&c.op));
+        let mut access = AccessPath::full_scan();
+        let (mut cost, mut rows) = (DEFAULT_ROWS * 3.0, DEFAULT_ROWS);
+        if let Some((position, _)) = find_condition(&[KeyOp::Eq, KeyOp::Is]) {
+            access.conditions.push(*position);
             (cost, rows) = (10.0, 1.0);
-        } else if let Some((place, condition)) = place_of(&[KeyOp::In]) {
-            access.conditions.push(*place);
-            let several = in_size(condition);
-            (cost, rows) = (10.0 * several, several);
+        } else if let Some((position, condition)) = find_condition(&[KeyOp::In]) {
+            access.conditions.push(*position);
+            let count = in_size(condition);
+            (cost, rows) = (10.0 * count, count);
         } else {
             for ops in [[KeyOp::Gt, KeyOp::Ge], [KeyOp::Lt, KeyOp::Le]] {
-                if let Some((place, _)) = place_of(&ops) {
-                    access.conditions.push(*place);
+                if let Some((position, _)) = find_condition(&ops) {
+                    access.conditions.push(*position);
                     (cost, rows) = (cost / 4.0, rows / 4.0);
                 }
             }
@@ -318,7 +322,7 @@ impl Look<'_> {
             None => (true, false),
         };
         access.reverse = reverse;
-        Some(Path {
+        Some(CostedPath {
             access,
             cost,
             rows,
@@ -334,30 +338,30 @@ impl Look<'_> {
     fn is_key(&self, index: &Index, key: usize, expr: &Expr) -> bool {
         match &index.keys[key].part {
             KeyPart::Column(column) => self.is_column(expr, *column),
-            KeyPart::Expr(indexed) => at_entry(indexed, self.number as u32) == *expr,
+            KeyPart::Expr(indexed) => rebase_to_entry(indexed, self.number as u32) == *expr,
         }
     }
 
     /// Whether the query says that every row it wants is in a partial index.
-    fn implies(&self, index: &Index) -> bool {
+    fn implies_index_predicate(&self, index: &Index) -> bool {
         let Some(filter) = &index.filter else {
             return true;
         };
-        let wanted = at_entry(filter, self.number as u32);
+        let wanted = rebase_to_entry(filter, self.number as u32);
         let parts = match &wanted {
             Expr::And(items) => items.clone(),
             other => vec![other.clone()],
         };
         // Where an outer join puts NULLs for the rows that the index has not, those must not pass.
-        let absent = self.source.from.as_ref().map_or(0, may_be_absent);
+        let absent = self.source.from.as_ref().map_or(0, nullable_entries);
         let is_optional = absent & (1 << self.number) != 0;
         let is_column = |expr: &&Expr| matches!(expr, Expr::Column { .. });
         parts.iter().all(|part| {
-            (!is_optional || never_null(part).iter().any(is_column))
+            (!is_optional || non_null_operands(part).iter().any(is_column))
                 && self.source.filter.iter().any(|conjunct| {
                     conjunct.expr == *part
                         || matches!(part, Expr::IsNull { expr, negated: true }
-                            if never_null(&conjunct.expr).contains(&&**expr))
+                            if non_null_operands(&conjunct.expr).contains(&&**expr))
                 })
         })
     }
@@ -376,41 +380,43 @@ impl Look<'_> {
         columns == 0
     }
 
-    fn by_index(&self, number: usize) -> Option<Path> {
+    fn index_path(&self, number: usize) -> Option<CostedPath> {
         let index = &self.table.indexes[number];
-        if !self.implies(index) {
+        if !self.implies_index_predicate(index) {
             return None;
         }
         let clustered = self.table.without_rowid && index.primary;
         let covers = clustered || self.covers(index);
-        let mut access = Access {
+        let mut access = AccessPath {
             index: Some(number),
             conditions: Vec::new(),
             reverse: false,
             lookup: !covers,
-            behind: false,
-            merged: Vec::new(),
+            uses_index_extension: false,
+            merge_indexes: Vec::new(),
         };
         let mut rows = if index.filter.is_some() {
-            ROWS / 2.0
+            DEFAULT_ROWS / 2.0
         } else {
-            ROWS
+            DEFAULT_ROWS
         };
         let mut equal = 0;
         let mut probes = 1.0;
         let mut range = false;
         for key in 0..index.keys.len() {
-            let found = self.on(|c| self.is_key(index, key, &c.expr) && same_order(index, key, c));
-            let place_of = |ops: &[KeyOp]| found.iter().find(|(_, c)| ops.contains(&c.op));
-            if let Some((place, _)) = place_of(&[KeyOp::Eq, KeyOp::Is, KeyOp::IsNull]) {
-                access.conditions.push(*place);
-            } else if let Some((place, condition)) = place_of(&[KeyOp::In]) {
-                access.conditions.push(*place);
+            let found = self.usable_conditions(|c| {
+                self.is_key(index, key, &c.expr) && has_same_collation(index, key, c)
+            });
+            let find_condition = |ops: &[KeyOp]| found.iter().find(|(_, c)| ops.contains(&c.op));
+            if let Some((position, _)) = find_condition(&[KeyOp::Eq, KeyOp::Is, KeyOp::IsNull]) {
+                access.conditions.push(*position);
+            } else if let Some((position, condition)) = find_condition(&[KeyOp::In]) {
+                access.conditions.push(*position);
                 probes *= in_size(condition);
             } else {
                 for ops in [[KeyOp::Gt, KeyOp::Ge], [KeyOp::Lt, KeyOp::Le]] {
-                    if let Some((place, _)) = place_of(&ops) {
-                        access.conditions.push(*place);
+                    if let Some((position, _)) = find_condition(&ops) {
+                        access.conditions.push(*position);
                         range = true;
                         rows /= 4.0;
                     }
@@ -430,7 +436,7 @@ impl Look<'_> {
                 rows = 1.0;
             }
         }
-        let wanted_order = !self.order.is_empty() && self.orders(index, 0).0;
+        let wanted_order = !self.order.is_empty() && self.satisfies_order(index, 0).0;
         let scan = clustered || wanted_order || (covers && self.is_narrower(index));
         if equal == 0 && !range && !scan {
             return None;
@@ -446,11 +452,11 @@ impl Look<'_> {
         } else {
             0.0
         };
-        let (mut ordered, reverse) = self.orders(index, equal);
+        let (mut ordered, reverse) = self.satisfies_order(index, equal);
         ordered |= rows <= 1.0;
         ordered &= probes <= 1.0 || rows <= 1.0;
         access.reverse = reverse;
-        Some(Path {
+        Some(CostedPath {
             access,
             cost: seek + rows * each,
             rows,
@@ -460,7 +466,7 @@ impl Look<'_> {
 
     /// Whether the records of an index come in the wanted order, and whether backwards; the first
     /// `equal` keys have one value each.
-    fn orders(&self, index: &Index, equal: usize) -> (bool, bool) {
+    fn satisfies_order(&self, index: &Index, equal: usize) -> (bool, bool) {
         let mut at = 0;
         let mut reverse = None;
         for wanted in self.order {
@@ -497,9 +503,9 @@ impl Look<'_> {
 }
 
 /// Whether a condition compares as the index orders.
-fn same_order(index: &Index, key: usize, condition: &KeyCondition) -> bool {
+fn has_same_collation(index: &Index, key: usize, condition: &KeyCondition) -> bool {
     match condition.by {
-        rowlock_sql_mysql_sqlite::plan::expr::Comparison::Classes { collation, .. } => {
+        rowlock_sql_mysql_sqlite::plan::expr::Comparison::StorageClass { collation, .. } => {
             collation == index.keys[key].collation
         }
         _ => true,
@@ -508,7 +514,7 @@ fn same_order(index: &Index, key: usize, condition: &KeyCondition) -> bool {
 
 /// How many values an `IN` has: 25 rows are assumed of a sub-select.
 fn in_size(condition: &KeyCondition) -> f64 {
-    match condition.subselect {
+    match condition.subquery {
         Some(_) => 25.0,
         None => condition.operands.len() as f64,
     }

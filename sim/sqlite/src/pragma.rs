@@ -3,50 +3,50 @@
 use std::rc::Rc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Column, DbError, Reply, Row, Value};
+use rowlock_model::{Column, DbError, QueryResult, Row, Value};
 
 use crate::Sqlite;
-use crate::session::{Lock, Need, QUIET_COUNT, Synchronous};
-use crate::statement::Halt;
-use crate::wal::Checkpoint;
+use crate::session::{INERT_COUNT, Lock, LockRequest, Synchronous};
+use crate::statement::Interrupt;
+use crate::wal::CheckpointMode;
 use rowlock_sql_mysql_sqlite::functions::table_function::TableFunction;
 use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::parse::ast::{Control, Ident};
 
 /// A number that a connection keeps, and that decides nothing that others can see.
-struct Quiet {
+struct InertPragma {
     name: &'static str,
     default: i64,
     /// Setting it is answered with the new value.
-    answers: bool,
+    returns_value: bool,
 }
 
-const fn quiet(name: &'static str, default: i64, answers: bool) -> Quiet {
-    Quiet {
+const fn inert(name: &'static str, default: i64, returns_value: bool) -> InertPragma {
+    InertPragma {
         name,
         default,
-        answers,
+        returns_value,
     }
 }
 
 /// Those numbers, by their place in [`Settings::quiet`](crate::session::Settings).
-const QUIET: [Quiet; QUIET_COUNT] = [
-    quiet("cache_size", -2_000, false),
-    quiet("mmap_size", 0, true),
-    quiet("journal_size_limit", -1, true),
-    quiet("wal_autocheckpoint", 1_000, true),
-    quiet("temp_store", 0, false),
-    quiet("automatic_index", 1, false),
-    quiet("threads", 0, true),
-    quiet("trusted_schema", 1, false),
-    quiet("analysis_limit", 0, true),
-    quiet("fullfsync", 0, false),
-    quiet("checkpoint_fullfsync", 0, false),
-    quiet("cell_size_check", 0, false),
+const INERT_PRAGMAS: [InertPragma; INERT_COUNT] = [
+    inert("cache_size", -2_000, false),
+    inert("mmap_size", 0, true),
+    inert("journal_size_limit", -1, true),
+    inert("wal_autocheckpoint", 1_000, true),
+    inert("temp_store", 0, false),
+    inert("automatic_index", 1, false),
+    inert("threads", 0, true),
+    inert("trusted_schema", 1, false),
+    inert("analysis_limit", 0, true),
+    inert("fullfsync", 0, false),
+    inert("checkpoint_fullfsync", 0, false),
+    inert("cell_size_check", 0, false),
 ];
 
 /// A reply of one value, or of none.
-fn reply(name: &str, value: Option<Value>) -> Reply {
+fn reply(name: &str, value: Option<Value>) -> QueryResult {
     let columns: Vec<Column> = value
         .iter()
         .map(|_| Column {
@@ -55,15 +55,15 @@ fn reply(name: &str, value: Option<Value>) -> Reply {
         })
         .collect();
     let rows: Vec<Row> = value.into_iter().map(|value| Row::from([value])).collect();
-    Reply {
+    QueryResult {
         columns: columns.into(),
         rows: rows.into(),
-        ..Reply::tag("PRAGMA")
+        ..QueryResult::tag("PRAGMA")
     }
 }
 
 /// A boolean as `PRAGMA` reads it.
-fn boolean(text: &str) -> bool {
+fn parse_boolean(text: &str) -> bool {
     match text.to_ascii_lowercase().as_str() {
         "on" | "yes" | "true" => true,
         other => other.parse::<i64>().is_ok_and(|i| i != 0),
@@ -77,8 +77,9 @@ impl Sqlite {
         schema: Option<&Ident>,
         name: &Ident,
         value: Option<&str>,
-    ) -> Result<Reply, Halt> {
-        let unsupported = |what: String| Halt::error(DbError::unsupported(what, Some(name.at)));
+    ) -> Result<QueryResult, Interrupt> {
+        let unsupported =
+            |what: String| Interrupt::error(DbError::unsupported(what, Some(name.at)));
         if schema.is_some_and(|schema| !schema.name.eq_ignore_ascii_case("main")) {
             return Err(unsupported("a second database".to_owned()));
         }
@@ -91,7 +92,7 @@ impl Sqlite {
                 let seen = match self.session(session).seen_wal {
                     Some(seen) => seen,
                     None => {
-                        self.refused_read(session)?;
+                        self.check_readable(session)?;
                         let wal = self.file().wal;
                         self.session_mut(session).seen_wal = Some(wal);
                         wal
@@ -122,7 +123,7 @@ impl Sqlite {
             ("foreign_keys", Some(on)) => {
                 // Without effect inside a transaction.
                 if !self.session(session).in_transaction {
-                    self.session_mut(session).settings.foreign_keys = boolean(on);
+                    self.session_mut(session).settings.foreign_keys = parse_boolean(on);
                 }
                 Ok(reply("", None))
             }
@@ -131,7 +132,7 @@ impl Sqlite {
                 Ok(reply("defer_foreign_keys", int(on)))
             }
             ("defer_foreign_keys", Some(on)) => {
-                self.session_mut(session).settings.defer_foreign_keys = boolean(on);
+                self.session_mut(session).settings.defer_foreign_keys = parse_boolean(on);
                 Ok(reply("", None))
             }
             ("read_uncommitted", None) => {
@@ -139,7 +140,7 @@ impl Sqlite {
                 Ok(reply("read_uncommitted", int(on)))
             }
             ("read_uncommitted", Some(on)) => {
-                self.session_mut(session).settings.read_uncommitted = boolean(on);
+                self.session_mut(session).settings.read_uncommitted = parse_boolean(on);
                 Ok(reply("", None))
             }
             ("synchronous", None) => {
@@ -158,7 +159,7 @@ impl Sqlite {
             }
             ("query_only", None) => Ok(reply("query_only", int(i64::from(settings.query_only)))),
             ("query_only", Some(on)) => {
-                self.session_mut(session).settings.query_only = boolean(on);
+                self.session_mut(session).settings.query_only = parse_boolean(on);
                 Ok(reply("", None))
             }
             ("temp_store", Some(place)) if place.parse::<i64>().is_err() => {
@@ -176,7 +177,7 @@ impl Sqlite {
             }
             ("user_version" | "application_id", Some(number)) => {
                 let number = number.parse().unwrap_or(0);
-                self.set_number(session, usize::from(word == "application_id"), number)?;
+                self.set_header_field(session, usize::from(word == "application_id"), number)?;
                 Ok(reply("", None))
             }
             ("integrity_check" | "quick_check", None) => {
@@ -184,26 +185,26 @@ impl Sqlite {
                 Ok(reply(&word, Some(Value::text("ok"))))
             }
             ("wal_checkpoint", how) => {
-                let how = Checkpoint::named(how.unwrap_or(""));
+                let how = CheckpointMode::from_name(how.unwrap_or(""));
                 self.checkpoint(session, how)
             }
             ("data_version", None) => {
                 self.read_file(session)?;
-                let (news, _) = self.session(session).data_version;
-                Ok(reply("data_version", int(1 + news)))
+                let (changes, _) = self.session(session).data_version;
+                Ok(reply("data_version", int(1 + changes)))
             }
             ("encoding", None) => Ok(reply("encoding", Some(Value::text("UTF-8")))),
             ("locking_mode", mode) => {
                 let keeps_locks = match mode.map(str::to_ascii_lowercase).as_deref() {
                     Some("exclusive") => true,
                     Some("normal") => false,
-                    _ => settings.keeps_locks,
+                    _ => settings.exclusive_mode,
                 };
                 if keeps_locks && self.file().wal {
                     return Err(unsupported("locking_mode with a log".to_owned()));
                 }
                 // What is held is given back by the next transaction.
-                self.session_mut(session).settings.keeps_locks = keeps_locks;
+                self.session_mut(session).settings.exclusive_mode = keeps_locks;
                 let shown = if keeps_locks { "exclusive" } else { "normal" };
                 Ok(reply("locking_mode", Some(Value::text(shown))))
             }
@@ -212,22 +213,25 @@ impl Sqlite {
             ("auto_vacuum", None) => Ok(reply("auto_vacuum", int(0))),
             ("auto_vacuum", Some("0" | "none" | "NONE")) => Ok(reply("", None)),
             (other, value) => {
-                let Some(place) = QUIET.iter().position(|quiet| quiet.name == other) else {
+                let Some(place) = INERT_PRAGMAS
+                    .iter()
+                    .position(|setting| setting.name == other)
+                else {
                     return Err(unsupported(format!("PRAGMA {other}")));
                 };
-                let quiet = &QUIET[place];
+                let setting = &INERT_PRAGMAS[place];
                 let set = value.map(|value| match value.parse() {
                     Ok(number) => number,
-                    Err(_) => i64::from(boolean(value)),
+                    Err(_) => i64::from(parse_boolean(value)),
                 });
                 if set.is_some() {
-                    self.session_mut(session).settings.quiet[place] = set;
-                    if !quiet.answers {
+                    self.session_mut(session).settings.inert[place] = set;
+                    if !setting.returns_value {
                         return Ok(reply("", None));
                     }
                 }
-                let number = self.session(session).settings.quiet[place];
-                Ok(reply(quiet.name, int(number.unwrap_or(quiet.default))))
+                let number = self.session(session).settings.inert[place];
+                Ok(reply(setting.name, int(number.unwrap_or(setting.default))))
             }
         }
     }
@@ -243,7 +247,7 @@ impl Sqlite {
             return None;
         };
         let word = name.name.to_ascii_lowercase();
-        let function = TableFunction::of_pragma(&word).filter(|_| schema.is_none())?;
+        let function = TableFunction::from_pragma(&word).filter(|_| schema.is_none())?;
         let argument = match value {
             Some(value) => format!("'{}'", value.replace('\'', "''")),
             None if function == TableFunction::ForeignKeyCheck => String::new(),
@@ -254,28 +258,35 @@ impl Sqlite {
     }
 
     /// Writes a number that the file keeps for its program.
-    fn set_number(&mut self, session: SessionId, place: usize, number: i32) -> Result<(), Halt> {
-        let handler = self.session(session).lock == Lock::None;
-        self.lock_reserved(session)
-            .map_err(|refused| self.refused(session, refused, handler, Need::Write))?;
+    fn set_header_field(
+        &mut self,
+        session: SessionId,
+        place: usize,
+        number: i32,
+    ) -> Result<(), Interrupt> {
+        let uses_busy_handler = self.session(session).lock == Lock::None;
+        self.lock_reserved(session).map_err(|lock_error| {
+            self.handle_lock_error(session, lock_error, uses_busy_handler, LockRequest::Write)
+        })?;
         let committed = self.file().image.clone();
         let state = self.session_mut(session);
         let mut image = state.image(&committed).clone();
-        image.numbers[place] = number;
-        state.work = Some(image);
+        image.header_fields[place] = number;
+        state.private_image = Some(image);
         state.dirty = true;
         match state.in_transaction {
             true => Ok(()),
-            false => self.commit_alone(session, reply("", None)),
+            false => self.autocommit(session, reply("", None)),
         }
     }
 
     /// Reads the file as a query does; gives the numbers that it keeps for its program.
-    fn read_file(&mut self, session: SessionId) -> Result<[i32; 2], Halt> {
-        self.lock_shared(session)
-            .map_err(|refused| self.refused(session, refused, true, Need::Read))?;
+    fn read_file(&mut self, session: SessionId) -> Result<[i32; 2], Interrupt> {
+        self.lock_shared(session).map_err(|lock_error| {
+            self.handle_lock_error(session, lock_error, true, LockRequest::Read)
+        })?;
         let state = self.session(session);
-        let numbers = state.image(&self.file().image).numbers;
+        let numbers = state.image(&self.file().image).header_fields;
         if !state.in_transaction {
             self.commit(session)?;
         }
@@ -283,11 +294,16 @@ impl Sqlite {
     }
 
     /// A look at the file that keeps no lock.
-    fn refused_read(&mut self, session: SessionId) -> Result<(), Halt> {
-        self.note_shared(session);
+    fn check_readable(&mut self, session: SessionId) -> Result<(), Interrupt> {
+        self.record_shared(session);
         let reads = self.session(session).lock != Lock::None;
-        if !reads && !self.in_the_way(session, Need::Read).is_empty() {
-            return Err(self.refused(session, crate::lock::Refused::Busy, true, Need::Read));
+        if !reads && !self.blockers(session, LockRequest::Read).is_empty() {
+            return Err(self.handle_lock_error(
+                session,
+                crate::lock::LockError::Busy,
+                true,
+                LockRequest::Read,
+            ));
         }
         Ok(())
     }

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use rowlock_model::{Dialect, Row, Value};
 
-use crate::exec::{Exec, Referring};
+use crate::exec::{ChildReference, Exec};
 use crate::foreign_key;
-use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, ForeignKey, Reference, Table};
+use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, ForeignKey, ReferentialAction, Table};
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::Executor;
-use rowlock_sql_mysql_sqlite::exec::assign::store;
+use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::exec::eval::{Frame, eval};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, Storage};
 
 impl Exec<'_> {
     /// Foreign keys that refer to a table, each with its child and the parent's columns.
-    fn referring(&self, table: &Table) -> Result<Vec<Referring>, Stop> {
+    fn referencing_keys(&self, table: &Table) -> Result<Vec<ChildReference>, Stop> {
         let mut found = Vec::new();
         for child in self.image.schema.tables.values() {
             for key in &child.foreign_keys {
@@ -24,7 +24,7 @@ impl Exec<'_> {
                 }
                 match foreign_key::parent_columns(key, table) {
                     Some(columns) => found.push((Arc::clone(child), key.clone(), columns)),
-                    None => return Err(foreign_key::mismatch(child, key).into()),
+                    None => return Err(foreign_key::mismatch_error(child, key).into()),
                 }
             }
         }
@@ -32,7 +32,7 @@ impl Exec<'_> {
     }
 
     /// A parent row is gone, or has other values: carries out the actions of its children's keys.
-    pub(super) fn parent_changed(
+    pub(super) fn apply_foreign_key_actions(
         &mut self,
         table: &Arc<Table>,
         old: &Row,
@@ -41,7 +41,7 @@ impl Exec<'_> {
         if self.depth > 900 {
             return Err(errors::sqlite(1, "too many levels of trigger recursion").into());
         }
-        for (child, key, columns) in self.referring(table)? {
+        for (child, key, columns) in self.referencing_keys(table)? {
             let values: Vec<Value> = columns.iter().map(|c| old[*c].clone()).collect();
             let same = |new: &Row| columns.iter().all(|c| new[*c] == old[*c]);
             if values.iter().any(Value::is_null) || new.is_some_and(same) {
@@ -51,7 +51,7 @@ impl Exec<'_> {
                 Some(_) => key.on_update,
                 None => key.on_delete,
             };
-            if action == Reference::NoAction {
+            if action == ReferentialAction::NoAction {
                 continue;
             }
             let children: Vec<i64> = self
@@ -60,22 +60,28 @@ impl Exec<'_> {
                 .rows
                 .iter()
                 .filter(|(_, row)| {
-                    foreign_key::child_values(&key, row)
-                        .is_some_and(|theirs| foreign_key::refers(table, &columns, &theirs, old))
+                    foreign_key::child_values(&key, row).is_some_and(|theirs| {
+                        foreign_key::matches_parent(table, &columns, &theirs, old)
+                    })
                 })
                 .map(|(rowid, _)| *rowid)
                 .collect();
             if children.is_empty() {
                 continue;
             }
-            if action == Reference::Restrict {
-                return Err(self.refuse(ConflictAction::Abort, foreign_key::restricted()));
+            if action == ReferentialAction::Restrict {
+                return Err(self.on_constraint_violation(
+                    ConflictAction::Abort,
+                    foreign_key::restrict_error(),
+                ));
             }
             self.depth += 1;
             for rowid in children {
                 match (action, new) {
-                    (Reference::Cascade, None) => self.delete_fired(&child, rowid).map(|_| ())?,
-                    _ => self.follow(&child, rowid, &key, action, &columns, new)?,
+                    (ReferentialAction::Cascade, None) => {
+                        self.delete_with_triggers(&child, rowid).map(|_| ())?
+                    }
+                    _ => self.update_child(&child, rowid, &key, action, &columns, new)?,
                 }
             }
             self.depth -= 1;
@@ -84,29 +90,35 @@ impl Exec<'_> {
     }
 
     /// Gives a child row the values that the action of its key asks for.
-    fn follow(
+    fn update_child(
         &mut self,
         child: &Arc<Table>,
         rowid: i64,
         key: &ForeignKey,
-        action: Reference,
+        action: ReferentialAction,
         columns: &[usize],
         new: Option<&Row>,
     ) -> Result<(), Stop> {
-        let Some(row) = self.stored(child, rowid) else {
+        let Some(row) = self.stored_row(child, rowid) else {
             return Ok(());
         };
         let mut values = row.values.to_vec();
-        for (place, column) in key.columns.iter().enumerate() {
+        for (position, column) in key.columns.iter().enumerate() {
             values[*column] = match (action, new) {
-                (Reference::Cascade, Some(new)) => new[columns[place]].clone(),
-                (Reference::SetDefault, _) => match &child.columns[*column].default {
+                (ReferentialAction::Cascade, Some(new)) => new[columns[position]].clone(),
+                (ReferentialAction::SetDefault, _) => match &child.columns[*column].default {
                     Some(default) => {
                         let value = {
                             let mut executor = Executor::new(self, Dialect::Sqlite);
                             eval(default, &Frame::empty(None), &mut executor)?
                         };
-                        store(&child.columns[*column], value, true, 1, Dialect::Sqlite)?
+                        coerce_for_storage(
+                            &child.columns[*column],
+                            value,
+                            true,
+                            1,
+                            Dialect::Sqlite,
+                        )?
                     }
                     None => Value::Null,
                 },
@@ -118,7 +130,7 @@ impl Exec<'_> {
                     child.name, child.columns[*column].name
                 );
                 let error = errors::sqlite(1299, message);
-                return Err(self.refuse(ConflictAction::Abort, error));
+                return Err(self.on_constraint_violation(ConflictAction::Abort, error));
             }
         }
         let new_rowid = match child.rowid_alias {
@@ -134,7 +146,7 @@ impl Exec<'_> {
     }
 
     /// A child needs a parent key to refer to.
-    pub(super) fn check_child(&self, table: &Table) -> Result<(), Stop> {
+    pub(super) fn check_parent_keys(&self, table: &Table) -> Result<(), Stop> {
         if !self.settings.foreign_keys {
             return Ok(());
         }
@@ -144,7 +156,7 @@ impl Exec<'_> {
                 return Err(errors::sqlite(1, message).into());
             };
             if foreign_key::parent_columns(key, parent).is_none() {
-                return Err(foreign_key::mismatch(table, key).into());
+                return Err(foreign_key::mismatch_error(table, key).into());
             }
         }
         Ok(())

@@ -10,20 +10,20 @@ use crate::image::SchemaEntry;
 use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::plan::Ddl;
-use rowlock_sql_mysql_sqlite::value::as_int_cut;
+use rowlock_sql_mysql_sqlite::value::as_int_truncated;
 
 /// The table.
 pub(super) const NAME: &str = "sqlite_sequence";
 
-const TEXT: &str = "CREATE TABLE sqlite_sequence(name,seq)";
+const DEFINITION: &str = "CREATE TABLE sqlite_sequence(name,seq)";
 
 impl Exec<'_> {
     /// Makes the table, with the first one that needs it.
     pub(super) fn create_sequence(&mut self) -> Result<(), Stop> {
-        if self.image.schema.own(NAME, false).is_some() {
+        if self.image.schema.table_in(NAME, false).is_some() {
             return Ok(());
         }
-        let Ddl::CreateTable { mut table, .. } = self.read_again(TEXT)? else {
+        let Ddl::CreateTable { mut table, .. } = self.reparse(DEFINITION)? else {
             panic!("this is the text of a table")
         };
         table.id = self.schema_mut().next_id();
@@ -33,34 +33,36 @@ impl Exec<'_> {
             kind: "table",
             name: NAME.into(),
             table: NAME.into(),
-            sql: Some(TEXT.into()),
+            sql: Some(DEFINITION.into()),
             temporary: false,
         });
         Ok(())
     }
 
     /// The table of numbers, and where in it the number of a table is.
-    fn sequence_of(&self, table: &str) -> Option<(TableId, Option<(i64, i64)>)> {
-        let sequences = self.image.schema.own(NAME, false)?.id;
-        let is_it = |row: &Row| matches!(&row[0], Value::Text(name) if &**name == table);
+    fn sequence_entry(&self, table: &str) -> Option<(TableId, Option<(i64, i64)>)> {
+        let sequences = self.image.schema.table_in(NAME, false)?.id;
+        let is_match = |row: &Row| matches!(&row[0], Value::Text(name) if &**name == table);
         let rows = &self.image.data(sequences).rows;
-        let found = rows.iter().find(|(_, row)| is_it(row));
-        let number = found.map(|(rowid, row)| (*rowid, as_int_cut(&row[1])));
+        let found = rows.iter().find(|(_, row)| is_match(row));
+        let number = found.map(|(rowid, row)| (*rowid, as_int_truncated(&row[1])));
         Some((sequences, number))
     }
 
     /// The largest number that the table was given.
-    pub(super) fn largest_ever(&self, table: &Table) -> i64 {
-        let found = self.sequence_of(&table.name).and_then(|(_, number)| number);
+    pub(super) fn max_used_rowid(&self, table: &Table) -> i64 {
+        let found = self
+            .sequence_entry(&table.name)
+            .and_then(|(_, number)| number);
         found.map_or(0, |(_, number)| number)
     }
 
     /// A row got this number.
-    pub(super) fn note_number(&mut self, table: &Table, number: i64) {
+    pub(super) fn record_rowid(&mut self, table: &Table, number: i64) {
         if !table.autoincrement {
             return;
         }
-        let Some((sequences, found)) = self.sequence_of(&table.name) else {
+        let Some((sequences, found)) = self.sequence_entry(&table.name) else {
             return;
         };
         if found.is_some_and(|(_, old)| old >= number) {
@@ -68,15 +70,15 @@ impl Exec<'_> {
         }
         let rows = &mut self.image.data_mut(sequences).rows;
         let last = rows.last_key_value().map_or(0, |(rowid, _)| *rowid);
-        let place = found.map_or(last + 1, |(rowid, _)| rowid);
+        let entry_rowid = found.map_or(last + 1, |(rowid, _)| rowid);
         let row = Row::from([Value::Text(table.name.clone()), Value::Int(number)]);
-        rows.insert(place, row);
+        rows.insert(entry_rowid, row);
         self.writes.insert(sequences);
     }
 
     /// A table got another name.
     pub(super) fn rename_sequence(&mut self, old: &str, new: &Arc<str>) {
-        if let Some((sequences, Some((rowid, number)))) = self.sequence_of(old) {
+        if let Some((sequences, Some((rowid, number)))) = self.sequence_entry(old) {
             let row = Row::from([Value::Text(Arc::clone(new)), Value::Int(number)]);
             let rows = &mut self.image.data_mut(sequences).rows;
             rows.insert(rowid, row);
@@ -85,7 +87,7 @@ impl Exec<'_> {
 
     /// A table is dropped.
     pub(super) fn drop_sequence(&mut self, table: &str) {
-        if let Some((sequences, Some((rowid, _)))) = self.sequence_of(table) {
+        if let Some((sequences, Some((rowid, _)))) = self.sequence_entry(table) {
             self.image.data_mut(sequences).rows.remove(&rowid);
         }
     }

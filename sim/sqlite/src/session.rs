@@ -4,10 +4,10 @@ use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Reply, TransactionStatus};
+use rowlock_model::{DbError, QueryResult, TransactionStatus};
 
-use crate::image::{Image, Temporary};
-use crate::wal::Checkpoint;
+use crate::image::{Image, TempTables};
+use crate::wal::CheckpointMode;
 use rowlock_engine::database::Request;
 use rowlock_engine::world::Digest;
 
@@ -34,8 +34,8 @@ pub(super) enum Lock {
 pub(super) struct Savepoint {
     pub(super) name: Arc<str>,
     /// The own image when it was set; `None` if nothing was changed yet.
-    pub(super) work: Option<Image>,
-    pub(super) temporary: Rc<Temporary>,
+    pub(super) private_image: Option<Image>,
+    pub(super) temporary: Rc<TempTables>,
 }
 
 /// What a connection has set with `PRAGMA`.
@@ -51,13 +51,13 @@ pub(super) struct Settings {
     /// Its statements may not write.
     pub(super) query_only: bool,
     /// `locking_mode = exclusive`: locks stay when a transaction ends.
-    pub(super) keeps_locks: bool,
+    pub(super) exclusive_mode: bool,
     /// What was set of the numbers that only the connection itself can see.
-    pub(super) quiet: [Option<i64>; QUIET_COUNT],
+    pub(super) inert: [Option<i64>; INERT_COUNT],
 }
 
 /// How many such numbers there are.
-pub(super) const QUIET_COUNT: usize = 12;
+pub(super) const INERT_COUNT: usize = 12;
 
 /// `PRAGMA synchronous`, which decides what a power loss may take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -73,26 +73,26 @@ pub(super) struct Counts {
 
 /// What a waiting connection polls for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Need {
+pub(super) enum LockRequest {
     /// To read.
     Read,
     /// To write.
     Write,
     /// That all readers are gone.
-    Alone,
+    Exclusive,
     /// That nobody keeps a checkpoint from ending.
-    Checkpoint(Checkpoint),
+    Checkpoint(CheckpointMode),
 }
 
 /// A request that was begun and waits.
 #[derive(Clone, Debug)]
-pub(super) struct Flight {
+pub(super) struct PendingRequest {
     pub(super) request: Request,
     /// For a script: the replies of the statements before the one that waits.
-    pub(super) replies: Vec<Reply>,
+    pub(super) replies: Vec<QueryResult>,
     /// The statement has done its work and waits to commit; this is its reply.
-    pub(super) finished: Option<Reply>,
-    pub(super) need: Need,
+    pub(super) finished: Option<QueryResult>,
+    pub(super) lock_request: LockRequest,
     /// When the busy handler was first called in this statement.
     pub(super) since_micros: i64,
 }
@@ -104,7 +104,7 @@ pub(super) struct SessionState {
     /// What it reads, and the number of the commit that made it; present from `Shared` on.
     pub(super) snapshot: Option<(Rc<Image>, u64)>,
     /// What it has made of it; present once something was changed.
-    pub(super) work: Option<Image>,
+    pub(super) private_image: Option<Image>,
     /// It has written pages, even if a savepoint took back what was on them: the commit writes.
     pub(super) dirty: bool,
     /// After `BEGIN` or an outermost `SAVEPOINT`.
@@ -116,18 +116,18 @@ pub(super) struct SessionState {
     pub(super) counts: Counts,
     /// How many random numbers it was given.
     pub(super) drawn: u64,
-    pub(super) flight: Option<Rc<Flight>>,
+    pub(super) pending: Option<Rc<PendingRequest>>,
     /// Its temporary tables, and what they were when its transaction began.
-    pub(super) temporary: Rc<Temporary>,
-    pub(super) temporary_before: Option<Rc<Temporary>>,
+    pub(super) temporary: Rc<TempTables>,
+    pub(super) temporary_before: Option<Rc<TempTables>>,
     /// The lock that it kept after its last transaction.
-    pub(super) kept: Lock,
+    pub(super) retained_lock: Lock,
     /// Up to which page of the write-ahead log it reads; 0 if not beyond the file.
-    pub(super) log_mark: u32,
+    pub(super) read_mark: u32,
     /// It writes every page (`VACUUM`).
     pub(super) writes_all: bool,
     /// The busy timeout of the checkpoint that it waits with has run out.
-    pub(super) gives_up: bool,
+    pub(super) checkpoint_timed_out: bool,
     /// `PRAGMA data_version`, less what it begins with, and the commit that it was told of last.
     pub(super) data_version: (i64, Option<u64>),
     /// The connection was closed or killed.
@@ -140,22 +140,22 @@ pub(super) struct SessionState {
 impl SessionState {
     /// What its statements read: its own image, else its snapshot, else what is committed.
     pub(super) fn image<'i>(&'i self, committed: &'i Rc<Image>) -> &'i Image {
-        match (&self.work, &self.snapshot) {
-            (Some(work), _) => work,
+        match (&self.private_image, &self.snapshot) {
+            (Some(private_image), _) => private_image,
             (None, Some((image, _))) => image,
             (None, None) => committed,
         }
     }
 
     /// It begins to read, or has made, this commit. Where others made it, `PRAGMA data_version` changes.
-    pub(super) fn see(&mut self, commit: u64, is_log: bool) {
+    pub(super) fn observe_commit(&mut self, commit: u64, is_wal: bool) {
         let (version, seen) = self.data_version;
-        let is_news = match seen {
+        let has_changed = match seen {
             Some(seen) => seen != commit,
             // A log that is opened is news as well.
-            None => is_log,
+            None => is_wal,
         };
-        self.data_version = (version + i64::from(is_news), Some(commit));
+        self.data_version = (version + i64::from(has_changed), Some(commit));
     }
 
     pub(super) fn status(&self) -> TransactionStatus {
@@ -167,18 +167,18 @@ impl SessionState {
 
     /// Ends the transaction without a trace of what it did.
     pub(super) fn release(&mut self) {
-        self.kept = match self.settings.keeps_locks {
-            true => self.lock.max(self.kept),
+        self.retained_lock = match self.settings.exclusive_mode {
+            true => self.lock.max(self.retained_lock),
             false => Lock::None,
         };
         if let Some(before) = self.temporary_before.take() {
             self.temporary = before;
         }
-        self.log_mark = 0;
+        self.read_mark = 0;
         self.writes_all = false;
         self.lock = Lock::None;
         self.snapshot = None;
-        self.work = None;
+        self.private_image = None;
         self.dirty = false;
         self.in_transaction = false;
         self.begun_by_savepoint = false;
@@ -199,14 +199,14 @@ impl SessionState {
             // Whether it is old decides whether it can write.
             (*version == committed).hash(digest);
         }
-        if let Some(work) = &self.work {
-            digest.wide(work.digest());
+        if let Some(private_image) = &self.private_image {
+            digest.wide(private_image.digest());
         }
         (self.in_transaction, self.begun_by_savepoint, self.dirty).hash(digest);
         for savepoint in &self.savepoints {
             savepoint.name.hash(digest);
-            if let Some(work) = &savepoint.work {
-                digest.wide(work.digest());
+            if let Some(private_image) = &savepoint.private_image {
+                digest.wide(private_image.digest());
             }
             savepoint.temporary.hash(digest);
         }
@@ -214,22 +214,22 @@ impl SessionState {
         if let Some(before) = &self.temporary_before {
             before.hash(digest);
         }
-        self.kept.hash(digest);
+        self.retained_lock.hash(digest);
         self.settings.hash(digest);
         self.seen_wal.hash(digest);
         self.drawn.hash(digest);
         if exact {
             self.counts.hash(digest);
-            self.log_mark.hash(digest);
+            self.read_mark.hash(digest);
             let (version, seen) = self.data_version;
             (version, seen.map(|seen| seen == committed)).hash(digest);
         }
-        if let Some(flight) = &self.flight {
-            flight.request.hash(digest);
-            flight.replies.hash(digest);
-            flight.finished.hash(digest);
-            flight.need.hash(digest);
-            digest.write_i64(flight.since_micros);
+        if let Some(pending) = &self.pending {
+            pending.request.hash(digest);
+            pending.replies.hash(digest);
+            pending.finished.hash(digest);
+            pending.lock_request.hash(digest);
+            digest.write_i64(pending.since_micros);
         }
     }
 }

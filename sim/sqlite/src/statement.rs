@@ -4,16 +4,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Column, DbError, Reply, Value};
+use rowlock_model::{Column, DbError, QueryResult, Value};
 
-use crate::ddl::settled;
+use crate::ddl::precheck;
 use crate::exec::Exec;
-use crate::foreign_key::{self, Which};
+use crate::foreign_key::{self, CheckTiming};
 use crate::image::{Schema, is_temporary};
-use crate::session::{Lock, Need};
-use crate::tracing::Tracing;
-use crate::{Planned, Sqlite};
-use rowlock_engine::trace::Trace;
+use crate::session::{Lock, LockRequest};
+use crate::tracing::StatementTrace;
+use crate::{CachedPlan, Sqlite};
+use rowlock_engine::trace::TraceEvent;
 use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
@@ -25,74 +25,76 @@ use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 /// Why a statement did not give its reply.
 #[derive(Debug)]
-pub(super) enum Halt {
+pub(super) enum Interrupt {
     /// It polls for a lock.
-    Wait(Need),
+    Wait(LockRequest),
     /// It has done its work and polls for the lock that its commit needs.
-    WaitCommit(Box<Reply>),
+    WaitCommit(Box<QueryResult>),
     /// It failed.
     Error(Box<DbError>),
 }
 
-impl Halt {
-    pub(super) fn error(error: DbError) -> Halt {
-        Halt::Error(Box::new(error))
+impl Interrupt {
+    pub(super) fn error(error: DbError) -> Interrupt {
+        Interrupt::Error(Box::new(error))
     }
 }
 
 /// What came of the work of a statement.
-enum Worked {
-    Done(Reply),
+enum ExecResult {
+    Done(QueryResult),
     Failed(DbError, ConflictAction),
 }
 
 impl Sqlite {
-    pub(super) fn statement(
+    pub(super) fn run_statement(
         &mut self,
         session: SessionId,
         parsed: &Rc<Parsed>,
         args: &[Value],
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         if let Statement::Control(control) = &parsed.tree {
             if let Some(query) = self.pragma_query(control) {
-                return self.statement(session, &query, &[]);
+                return self.run_statement(session, &query, &[]);
             }
-            return self.control(session, control, parsed);
+            return self.run_control(session, control, parsed);
         }
-        self.note_schema(session);
-        let plan = self.plan(session, parsed).map_err(Halt::error)?;
-        let (writes, reads) = self.needs(session, &plan);
+        self.record_schema_read(session);
+        let plan = self.plan(session, parsed).map_err(Interrupt::error)?;
+        let (writes, reads) = self.required_access(session, &plan);
         if writes && self.session(session).settings.query_only {
             let error = errors::sqlite(8, "attempt to write a readonly database");
-            return Err(Halt::error(error));
+            return Err(Interrupt::error(error));
         }
-        let had = self.session(session).lock;
-        let handler = had == Lock::None;
+        let held = self.session(session).lock;
+        let uses_busy_handler = held == Lock::None;
         if writes {
-            self.lock_reserved(session)
-                .map_err(|refused| self.refused(session, refused, handler, Need::Write))?;
+            self.lock_reserved(session).map_err(|rejected| {
+                self.handle_lock_error(session, rejected, uses_busy_handler, LockRequest::Write)
+            })?;
         } else if reads {
-            self.lock_shared(session)
-                .map_err(|refused| self.refused(session, refused, handler, Need::Read))?;
+            self.lock_shared(session).map_err(|rejected| {
+                self.handle_lock_error(session, rejected, uses_busy_handler, LockRequest::Read)
+            })?;
         }
-        let worked = self.work(session, &plan, args);
+        let exec_result = self.execute_plan(session, &plan, args);
         let autocommit = !self.session(session).in_transaction;
-        match worked {
-            Worked::Done(reply) => {
+        match exec_result {
+            ExecResult::Done(reply) => {
                 if autocommit {
-                    self.commit_alone(session, reply.clone())?;
+                    self.autocommit(session, reply.clone())?;
                 }
                 Ok(reply)
             }
-            Worked::Failed(error, action) => {
+            ExecResult::Failed(error, action) => {
                 if action == ConflictAction::Fail && autocommit {
                     // What was done before is kept, and so committed.
                     match self.commit(session) {
                         Ok(()) => {}
-                        Err(Halt::Wait(_)) => {
+                        Err(Interrupt::Wait(_)) => {
                             self.rollback(session);
                             let what = "OR FAIL in a statement whose commit polls";
-                            return Err(Halt::error(DbError::unsupported(what, None)));
+                            return Err(Interrupt::error(DbError::unsupported(what, None)));
                         }
                         Err(busy) => {
                             self.rollback(session);
@@ -102,16 +104,20 @@ impl Sqlite {
                 } else if action == ConflictAction::Rollback || autocommit {
                     self.rollback(session);
                 }
-                Err(Halt::error(error))
+                Err(Interrupt::error(error))
             }
         }
     }
 
     /// Commits a statement that is a transaction of its own. Busy without waiting, it is undone.
-    pub(super) fn commit_alone(&mut self, session: SessionId, reply: Reply) -> Result<(), Halt> {
+    pub(super) fn autocommit(
+        &mut self,
+        session: SessionId,
+        reply: QueryResult,
+    ) -> Result<(), Interrupt> {
         match self.commit(session) {
             Ok(()) => Ok(()),
-            Err(Halt::Wait(_)) => Err(Halt::WaitCommit(Box::new(reply))),
+            Err(Interrupt::Wait(_)) => Err(Interrupt::WaitCommit(Box::new(reply))),
             Err(other) => {
                 self.rollback(session);
                 Err(other)
@@ -120,16 +126,16 @@ impl Sqlite {
     }
 
     /// Whether a statement writes the file, and whether it reads it. Temporary tables are no part of it.
-    fn needs(&self, session: SessionId, plan: &Plan) -> (bool, bool) {
+    fn required_access(&self, session: SessionId, plan: &Plan) -> (bool, bool) {
         let reads_rows =
             plan.reads_virtual || plan.tables.iter().any(|(table, _)| !table.temporary);
         match &plan.kind {
             PlanKind::Query(_) => (false, reads_rows),
             PlanKind::Ddl(ddl) => {
                 let state = self.session(session);
-                let seen = state.image(&self.file().image).clone();
-                let schema = seen.with(&state.temporary).schema;
-                match settled(&schema, ddl) {
+                let visible = state.image(&self.file().image).clone();
+                let schema = visible.with_temp_tables(&state.temporary).schema;
+                match precheck(&schema, ddl) {
                     Some(reads) => (false, reads),
                     None if is_temporary_change(&schema, ddl) => (false, reads_rows),
                     None => (true, true),
@@ -150,10 +156,10 @@ impl Sqlite {
         let state = self.session(session);
         let image = state.image(&committed);
         if !state.temporary.is_empty() {
-            let seen = image.clone().with(&state.temporary);
-            return Ok(Rc::new(rowlock_sql_mysql_sqlite::lower(
+            let visible = image.clone().with_temp_tables(&state.temporary);
+            return Ok(Rc::new(rowlock_sql_mysql_sqlite::bind(
                 parsed,
-                &seen,
+                &visible,
                 &[],
             )?));
         }
@@ -164,42 +170,45 @@ impl Sqlite {
             return Ok(Rc::clone(&known.plan));
         }
         let schema = Rc::clone(&image.schema);
-        let plan = Rc::new(rowlock_sql_mysql_sqlite::lower(parsed, image, &[])?);
-        let planned = Planned {
+        let plan = Rc::new(rowlock_sql_mysql_sqlite::bind(parsed, image, &[])?);
+        let cached = CachedPlan {
             _statement: Rc::clone(parsed),
             schema,
             plan: Rc::clone(&plan),
         };
-        self.plans.insert(key, planned);
+        self.plans.insert(key, cached);
         Ok(plan)
     }
 
     /// Runs a planned statement on the connection's image. An error undoes the statement, unless its
     /// action keeps what was done before.
-    fn work(&mut self, session: SessionId, plan: &Plan, args: &[Value]) -> Worked {
+    fn execute_plan(&mut self, session: SessionId, plan: &Plan, args: &[Value]) -> ExecResult {
         let committed = Rc::clone(&self.file().image);
         let state = self.session(session);
         let file = Rc::clone(&state.image(&committed).schema);
-        let image = state.image(&committed).clone().with(&state.temporary);
+        let image = state
+            .image(&committed)
+            .clone()
+            .with_temp_tables(&state.temporary);
         let settings = state.settings;
         let counts = state.counts;
         let drawn = (session, state.drawn);
         let now = self.now();
         let mut exec = Exec::new(image.clone(), args, now, settings, counts, drawn);
-        if self.world.trace.wants_rows() {
-            exec.tracing = Some(Tracing {
+        if self.world.trace.traces_rows() {
+            exec.tracing = Some(StatementTrace {
                 snapshot: self.snapshot_number(session),
-                list: Vec::new(),
+                traces: Vec::new(),
             });
         }
         let (result, rows_changed) = run(&mut exec, plan);
         let result = result.and_then(|reply| {
-            let refused = settings.foreign_keys
+            let rejected = settings.foreign_keys
                 && !exec.writes.is_empty()
-                && foreign_key::violations(&exec.image, Which::Immediate, settings)
-                    > foreign_key::violations(&image, Which::Immediate, settings);
-            match refused {
-                true => Err(foreign_key::failed()),
+                && foreign_key::count_violations(&exec.image, CheckTiming::Immediate, settings)
+                    > foreign_key::count_violations(&image, CheckTiming::Immediate, settings);
+            match rejected {
+                true => Err(foreign_key::violation_error()),
                 false => Ok(reply),
             }
         });
@@ -207,56 +216,58 @@ impl Sqlite {
         reads.retain(|table| !is_temporary(*table));
         writes.retain(|table| !is_temporary(*table));
         for table in &reads {
-            self.note_table(*table, false);
+            self.record_table(*table, false);
         }
         for table in &writes {
-            self.note_table(*table, true);
+            self.record_table(*table, true);
         }
         if exec.read_clock {
-            self.note_clock(false);
+            self.record_clock(false);
         }
         let mut counts = exec.counts;
         let (_, drawn) = exec.drawn;
         let tracing = exec.tracing.take();
-        let (keep, worked) = match result {
+        let (keep, exec_result) = match result {
             Ok(reply) => {
                 if let Some(changed) = rows_changed {
                     counts.changes = changed;
                     counts.total_changes += changed;
                 }
-                (true, Worked::Done(reply))
+                (true, ExecResult::Done(reply))
             }
             Err(error) => {
-                let action = exec.action.unwrap_or_default();
+                let action = exec.conflict_action.unwrap_or_default();
                 if !matches!(plan.kind, PlanKind::Query(_) | PlanKind::Ddl(_)) {
                     counts.changes = 0;
                 }
                 if action == ConflictAction::Fail {
-                    counts.changes = exec.done;
-                    counts.total_changes += exec.done;
+                    counts.changes = exec.rows_written;
+                    counts.total_changes += exec.rows_written;
                 }
                 (
                     action == ConflictAction::Fail,
-                    Worked::Failed(error, action),
+                    ExecResult::Failed(error, action),
                 )
             }
         };
-        for trace in tracing.into_iter().flat_map(|tracing| tracing.list) {
-            let writes = matches!(trace, Trace::Write { .. });
+        for trace in tracing.into_iter().flat_map(|tracing| tracing.traces) {
+            let writes = matches!(trace, TraceEvent::Write { .. });
             if keep || !writes {
                 self.world.trace.push(session, trace);
             }
         }
         let before = self.session(session).drawn;
         if drawn != before {
-            self.world.trace.push(session, Trace::Draws(before));
+            self.world
+                .trace
+                .push(session, TraceEvent::RandomDraw(before));
         }
         if let PlanKind::Ddl(ddl) = &plan.kind
             && let Some(what) = ddl.rewrites_rows().filter(|_| keep)
         {
-            self.world.trace.push(session, Trace::Lost(what));
+            self.world.trace.push(session, TraceEvent::Untraced(what));
         }
-        let (after, temporary) = exec.image.part(&file);
+        let (after, temporary) = exec.image.split_temp_tables(&file);
         let schema_changed = !Rc::ptr_eq(&after.schema, &file);
         let state = self.session_mut(session);
         state.counts = counts;
@@ -267,18 +278,18 @@ impl Sqlite {
         if schema_changed || !writes.is_empty() {
             state.dirty = true;
             if keep {
-                state.work = Some(after);
+                state.private_image = Some(after);
             }
         }
-        worked
+        exec_result
     }
 
-    fn control(
+    fn run_control(
         &mut self,
         session: SessionId,
         control: &Control,
         parsed: &Parsed,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         let tag = match control {
             Control::Begin(kind) => {
                 self.begin(session, *kind)?;
@@ -306,7 +317,7 @@ impl Sqlite {
             }
             Control::Vacuum => {
                 self.vacuum(session)?;
-                self.commit_alone(session, Reply::tag("VACUUM"))?;
+                self.autocommit(session, QueryResult::tag("VACUUM"))?;
                 "VACUUM"
             }
             Control::Pragma {
@@ -316,15 +327,15 @@ impl Sqlite {
             } => return self.pragma(session, schema.as_ref(), name, value.as_deref()),
             _ => {
                 let error = DbError::unsupported("this statement", Some(parsed.offset));
-                return Err(Halt::error(error));
+                return Err(Interrupt::error(error));
             }
         };
-        Ok(Reply::tag(tag))
+        Ok(QueryResult::tag(tag))
     }
 }
 
 /// Runs a plan: its reply, and how many rows it changed if it counts any.
-fn run(exec: &mut Exec<'_>, plan: &Plan) -> (Result<Reply, DbError>, Option<i64>) {
+fn run(exec: &mut Exec<'_>, plan: &Plan) -> (Result<QueryResult, DbError>, Option<i64>) {
     let outcome = match &plan.kind {
         PlanKind::Ddl(ddl) => exec.ddl(ddl).map(|()| Outcome::default()),
         _ => Executor::new(exec, rowlock_model::Dialect::Sqlite).run(plan),
@@ -342,11 +353,11 @@ fn run(exec: &mut Exec<'_>, plan: &Plan) -> (Result<Reply, DbError>, Option<i64>
         name: column.name.clone(),
         type_name: type_name(column.ty.declared.as_ref()),
     });
-    let reply = Reply {
+    let reply = QueryResult {
         columns: columns.collect(),
         rows: outcome.rows.into(),
         affected: if counts { outcome.changed } else { 0 },
-        ..Reply::tag(plan.tag)
+        ..QueryResult::tag(plan.tag)
     };
     let changed = i64::try_from(outcome.changed).unwrap_or(i64::MAX);
     (Ok(reply), counts.then_some(changed))

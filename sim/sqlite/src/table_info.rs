@@ -3,13 +3,13 @@
 use rowlock_model::{Dialect, Row, Value};
 
 use crate::image::Schema;
-use rowlock_sql_mysql_sqlite::catalog::{Index, Reference, Table};
+use rowlock_sql_mysql_sqlite::catalog::{Index, ReferentialAction, Table};
 use rowlock_sql_mysql_sqlite::functions::table_function::TableFunction;
 use rowlock_sql_mysql_sqlite::parse::ast::{ColumnOption, Statement};
 use rowlock_sql_mysql_sqlite::parse::parse;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
-const STANDARD: [&str; 6] = ["ANY", "BLOB", "INT", "INTEGER", "REAL", "TEXT"];
+const STANDARD_TYPES: [&str; 6] = ["ANY", "BLOB", "INT", "INTEGER", "REAL", "TEXT"];
 
 fn int(i: usize) -> Value {
     Value::Int(i as i64)
@@ -47,14 +47,14 @@ fn columns(schema: &Schema, table: &Table) -> Vec<Row> {
             DeclaredType::Sqlite { name, .. } => {
                 // The standard ones are kept as numbers.
                 let same = |known: &&&str| known.eq_ignore_ascii_case(name);
-                match STANDARD.iter().find(same) {
+                match STANDARD_TYPES.iter().find(same) {
                     Some(known) => Value::text(*known),
                     None => Value::Text(name.clone()),
                 }
             }
             _ => Value::text(""),
         };
-        let place = match primary {
+        let position = match primary {
             Some(index) => index.keys.iter().position(|key| key.column() == Some(c)),
             None => (table.rowid_alias == Some(c)).then_some(0),
         };
@@ -67,7 +67,7 @@ fn columns(schema: &Schema, table: &Table) -> Vec<Row> {
             declared,
             int(usize::from(column.not_null.is_some())),
             default.map_or(Value::Null, |(_, text)| Value::text(text.as_str())),
-            int(place.map_or(0, |place| place + 1)),
+            int(position.map_or(0, |position| position + 1)),
         ]));
     }
     rows
@@ -155,12 +155,12 @@ fn foreign_keys(table: &Table) -> Vec<Row> {
     rows
 }
 
-fn action(reference: Reference) -> &'static str {
+fn action(reference: ReferentialAction) -> &'static str {
     match reference {
-        Reference::NoAction => "NO ACTION",
-        Reference::Restrict => "RESTRICT",
-        Reference::Cascade => "CASCADE",
-        Reference::SetNull => "SET NULL",
-        Reference::SetDefault => "SET DEFAULT",
+        ReferentialAction::NoAction => "NO ACTION",
+        ReferentialAction::Restrict => "RESTRICT",
+        ReferentialAction::Cascade => "CASCADE",
+        ReferentialAction::SetNull => "SET NULL",
+        ReferentialAction::SetDefault => "SET DEFAULT",
     }
 }

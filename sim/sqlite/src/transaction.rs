@@ -7,56 +7,58 @@ use rowlock_model::schedule::SessionId;
 
 use crate::Sqlite;
 use crate::foreign_key;
-use crate::lock::Refused;
-use crate::session::{Lock, Need, Savepoint};
-use crate::statement::Halt;
-use crate::wal::Log;
-use rowlock_engine::trace::Trace;
+use crate::lock::LockError;
+use crate::session::{Lock, LockRequest, Savepoint};
+use crate::statement::Interrupt;
+use crate::wal::Wal;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::parse::ast::BeginKind;
 
-fn error(message: &str) -> Halt {
-    Halt::error(errors::sqlite(1, message))
+fn error(message: &str) -> Interrupt {
+    Interrupt::error(errors::sqlite(1, message))
 }
 
 impl Sqlite {
     /// What becomes of a refused lock: with a timeout, and where the busy handler is asked, the
     /// connection waits.
-    pub(super) fn refused(
+    pub(super) fn handle_lock_error(
         &self,
         session: SessionId,
-        refused: Refused,
-        handler: bool,
-        need: Need,
-    ) -> Halt {
+        lock_error: LockError,
+        uses_busy_handler: bool,
+        need: LockRequest,
+    ) -> Interrupt {
         let timeout = self.session(session).settings.busy_timeout_ms;
-        match refused {
-            Refused::Busy if handler && timeout > 0 => Halt::Wait(need),
-            _ => Halt::error(refused.error()),
+        match lock_error {
+            LockError::Busy if uses_busy_handler && timeout > 0 => Interrupt::Wait(need),
+            _ => Interrupt::error(lock_error.error()),
         }
     }
 
-    pub(super) fn begin(&mut self, session: SessionId, kind: BeginKind) -> Result<(), Halt> {
+    pub(super) fn begin(&mut self, session: SessionId, kind: BeginKind) -> Result<(), Interrupt> {
         let is_nested = self.session(session).in_transaction;
-        let had = self.session(session).lock;
-        let handler = !is_nested || had == Lock::None;
-        if kind != BeginKind::Deferred && !(is_nested && had >= Lock::Reserved) {
+        let held = self.session(session).lock;
+        let uses_busy_handler = !is_nested || held == Lock::None;
+        if kind != BeginKind::Deferred && !(is_nested && held >= Lock::Reserved) {
             // Of a second attempt of BEGIN EXCLUSIVE, the lock is there already.
-            self.lock_reserved(session)
-                .map_err(|refused| self.refused(session, refused, handler, Need::Write))?;
+            self.lock_reserved(session).map_err(|lock_error| {
+                self.handle_lock_error(session, lock_error, uses_busy_handler, LockRequest::Write)
+            })?;
             if kind == BeginKind::Exclusive
                 && !self.file().wal
-                && let Err(refused) = self.lock_exclusive(session)
+                && let Err(lock_error) = self.lock_exclusive(session)
             {
                 if is_nested {
                     let what = "BEGIN EXCLUSIVE inside of a transaction while others read";
-                    return Err(Halt::error(DbError::unsupported(what, None)));
+                    return Err(Interrupt::error(DbError::unsupported(what, None)));
                 }
-                let halt = self.refused(session, refused, true, Need::Alone);
-                if !matches!(halt, Halt::Wait(_)) {
+                let interrupt =
+                    self.handle_lock_error(session, lock_error, true, LockRequest::Exclusive);
+                if !matches!(interrupt, Interrupt::Wait(_)) {
                     self.rollback(session);
                 }
-                return Err(halt);
+                return Err(interrupt);
             }
         }
         if is_nested {
@@ -70,7 +72,7 @@ impl Sqlite {
     }
 
     /// `COMMIT`. Busy, the transaction stays open and may be committed again.
-    pub(super) fn commit_statement(&mut self, session: SessionId) -> Result<(), Halt> {
+    pub(super) fn commit_statement(&mut self, session: SessionId) -> Result<(), Interrupt> {
         if !self.session(session).in_transaction {
             return Err(error("cannot commit - no transaction is active"));
         }
@@ -78,47 +80,55 @@ impl Sqlite {
     }
 
     /// Ends the transaction, or the statement that is one.
-    pub(super) fn commit(&mut self, session: SessionId) -> Result<(), Halt> {
+    pub(super) fn commit(&mut self, session: SessionId) -> Result<(), Interrupt> {
         let state = self.session(session);
         if state.lock < Lock::Reserved {
-            self.world.trace.push(session, Trace::Committed(None));
-            self.end(session);
+            self.world.trace.push(session, TraceEvent::Committed(None));
+            self.end_transaction(session);
             return Ok(());
         }
         let dirty = state.dirty;
         if state.settings.foreign_keys
-            && let (Some(work), Some((start, _))) = (&state.work, &state.snapshot)
-            && foreign_key::violations(work, foreign_key::Which::Deferred, state.settings)
-                > foreign_key::violations(start, foreign_key::Which::Deferred, state.settings)
+            && let (Some(private_image), Some((start, _))) = (&state.private_image, &state.snapshot)
+            && foreign_key::count_violations(
+                private_image,
+                foreign_key::CheckTiming::Deferred,
+                state.settings,
+            ) > foreign_key::count_violations(
+                start,
+                foreign_key::CheckTiming::Deferred,
+                state.settings,
+            )
         {
-            return Err(Halt::error(foreign_key::failed()));
+            return Err(Interrupt::error(foreign_key::violation_error()));
         }
         if !self.file().wal {
-            self.lock_exclusive(session)
-                .map_err(|refused| self.refused(session, refused, true, Need::Alone))?;
+            self.lock_exclusive(session).map_err(|lock_error| {
+                self.handle_lock_error(session, lock_error, true, LockRequest::Exclusive)
+            })?;
         }
         if !dirty {
             // Nothing was written; a rollback journal wanted to be alone all the same.
-            self.world.trace.push(session, Trace::Committed(None));
-            self.end(session);
+            self.world.trace.push(session, TraceEvent::Committed(None));
+            self.end_transaction(session);
             return Ok(());
         }
-        let work = self.session_mut(session).work.take();
-        if let Some(work) = &work {
-            if !Rc::ptr_eq(&work.schema, &self.file().image.schema) {
-                self.note_new_schema();
+        let private_image = self.session_mut(session).private_image.take();
+        if let Some(private_image) = &private_image {
+            if !Rc::ptr_eq(&private_image.schema, &self.file().image.schema) {
+                self.record_schema_write();
             }
-            for table in work.changed_tables(&self.file().image) {
-                self.note_table(table, true);
+            for table in private_image.changed_tables(&self.file().image) {
+                self.record_table(table, true);
             }
         }
-        self.note_commit();
-        if let Some(work) = &work {
-            self.log_commit(session, work);
+        self.record_commit();
+        if let Some(private_image) = &private_image {
+            self.append_to_wal(session, private_image);
         }
         let file = self.file_mut();
-        if let Some(work) = work {
-            file.image = Rc::new(work);
+        if let Some(private_image) = private_image {
+            file.image = Rc::new(private_image);
         }
         // Pages were written, whatever is on them: snapshots taken before are old.
         file.version += 1;
@@ -126,15 +136,15 @@ impl Sqlite {
         self.session_mut(session).data_version.1 = Some(version);
         self.world
             .trace
-            .push(session, Trace::Committed(Some(version)));
+            .push(session, TraceEvent::Committed(Some(version)));
         self.world.counters_mut().committed += 1;
         self.touch_sessions();
-        self.end(session);
+        self.end_transaction(session);
         Ok(())
     }
 
     /// Ends a transaction whose changes have become part of the file, or of the temporary tables.
-    fn end(&mut self, session: SessionId) {
+    fn end_transaction(&mut self, session: SessionId) {
         if self.session(session).temporary_before.is_some() {
             self.session_mut(session).temporary_before = None;
         }
@@ -143,12 +153,13 @@ impl Sqlite {
 
     /// `VACUUM` writes the whole file anew. Rows of tables without a key and without an index are numbered
     /// from 1.
-    pub(super) fn vacuum(&mut self, session: SessionId) -> Result<(), Halt> {
+    pub(super) fn vacuum(&mut self, session: SessionId) -> Result<(), Interrupt> {
         if self.session(session).in_transaction {
             return Err(error("cannot VACUUM from within a transaction"));
         }
-        self.lock_reserved(session)
-            .map_err(|refused| self.refused(session, refused, true, Need::Write))?;
+        self.lock_reserved(session).map_err(|lock_error| {
+            self.handle_lock_error(session, lock_error, true, LockRequest::Write)
+        })?;
         let committed = Rc::clone(&self.file().image);
         let mut image = (*committed).clone();
         for table in committed.schema.tables.values() {
@@ -160,7 +171,7 @@ impl Sqlite {
             }
         }
         let state = self.session_mut(session);
-        state.work = Some(image);
+        state.private_image = Some(image);
         state.writes_all = true;
         state.dirty = true;
         Ok(())
@@ -168,7 +179,7 @@ impl Sqlite {
 
     /// Ends the transaction and forgets what it did.
     pub(super) fn rollback(&mut self, session: SessionId) {
-        self.world.trace.push(session, Trace::RolledBack);
+        self.world.trace.push(session, TraceEvent::RolledBack);
         self.release(session);
     }
 
@@ -177,14 +188,14 @@ impl Sqlite {
         if state.lock == Lock::None && !state.in_transaction {
             return;
         }
-        let held = state.lock.max(state.kept);
+        let held = state.lock.max(state.retained_lock);
         if held != Lock::None {
-            self.note_release(session, held >= Lock::Reserved);
+            self.record_release(session, held >= Lock::Reserved);
         }
         self.session_mut(session).release();
     }
 
-    pub(super) fn rollback_statement(&mut self, session: SessionId) -> Result<(), Halt> {
+    pub(super) fn rollback_statement(&mut self, session: SessionId) -> Result<(), Interrupt> {
         if !self.session(session).in_transaction {
             return Err(error("cannot rollback - no transaction is active"));
         }
@@ -199,16 +210,16 @@ impl Sqlite {
             state.begun_by_savepoint = true;
             state.temporary_before = Some(Rc::clone(&state.temporary));
         }
-        let work = state.work.clone();
+        let private_image = state.private_image.clone();
         let temporary = Rc::clone(&state.temporary);
         state.savepoints.push(Savepoint {
             name: name.into(),
-            work,
+            private_image,
             temporary,
         });
     }
 
-    fn find_savepoint(&self, session: SessionId, name: &str) -> Result<usize, Halt> {
+    fn find_savepoint(&self, session: SessionId, name: &str) -> Result<usize, Interrupt> {
         let savepoints = &self.session(session).savepoints;
         let found = savepoints
             .iter()
@@ -217,31 +228,39 @@ impl Sqlite {
     }
 
     /// `ROLLBACK TO`: the locks stay.
-    pub(super) fn rollback_to(&mut self, session: SessionId, name: &str) -> Result<(), Halt> {
-        let place = self.find_savepoint(session, name)?;
+    pub(super) fn rollback_to(&mut self, session: SessionId, name: &str) -> Result<(), Interrupt> {
+        let index = self.find_savepoint(session, name)?;
         self.world
             .trace
-            .push(session, Trace::Lost("ROLLBACK TO on SQLite"));
+            .push(session, TraceEvent::Untraced("ROLLBACK TO on SQLite"));
         let state = self.session_mut(session);
-        state.savepoints.truncate(place + 1);
-        state.work = state.savepoints[place].work.clone();
-        state.temporary = Rc::clone(&state.savepoints[place].temporary);
+        state.savepoints.truncate(index + 1);
+        state.private_image = state.savepoints[index].private_image.clone();
+        state.temporary = Rc::clone(&state.savepoints[index].temporary);
         Ok(())
     }
 
     /// `RELEASE`: of the savepoint that began the transaction, it is `COMMIT`.
-    pub(super) fn release_savepoint(&mut self, session: SessionId, name: &str) -> Result<(), Halt> {
-        let place = self.find_savepoint(session, name)?;
-        if place == 0 && self.session(session).begun_by_savepoint {
+    pub(super) fn release_savepoint(
+        &mut self,
+        session: SessionId,
+        name: &str,
+    ) -> Result<(), Interrupt> {
+        let index = self.find_savepoint(session, name)?;
+        if index == 0 && self.session(session).begun_by_savepoint {
             return self.commit(session);
         }
-        self.session_mut(session).savepoints.truncate(place);
+        self.session_mut(session).savepoints.truncate(index);
         Ok(())
     }
 
     /// `PRAGMA journal_mode = ..`: the file must be nobody else's.
-    pub(super) fn set_journal_mode(&mut self, session: SessionId, wal: bool) -> Result<(), Halt> {
-        self.note_mode();
+    pub(super) fn set_journal_mode(
+        &mut self,
+        session: SessionId,
+        wal: bool,
+    ) -> Result<(), Interrupt> {
+        self.record_mode_read();
         if self.file().wal == wal {
             return Ok(());
         }
@@ -255,29 +274,34 @@ impl Sqlite {
         let open = !wal
             && self
                 .sessions()
-                .any(|other| other != session && self.keeps_log(other));
-        self.note_exclusive(session);
-        self.note_writer();
-        self.note_commit();
-        if open || !self.in_the_way(session, Need::Alone).is_empty() {
+                .any(|other| other != session && self.keeps_wal_open(other));
+        self.record_exclusive(session);
+        self.record_writer();
+        self.record_commit();
+        if open || !self.blockers(session, LockRequest::Exclusive).is_empty() {
             // The busy handler is asked for readers only.
-            let handler = wal && self.in_the_way(session, Need::Write).is_empty();
-            return Err(self.refused(session, Refused::Busy, handler, Need::Alone));
+            let uses_busy_handler = wal && self.blockers(session, LockRequest::Write).is_empty();
+            return Err(self.handle_lock_error(
+                session,
+                LockError::Busy,
+                uses_busy_handler,
+                LockRequest::Exclusive,
+            ));
         }
         self.file_mut().wal = wal;
-        self.file_mut().log = Log::default();
+        self.file_mut().log = Wal::default();
         self.session_mut(session).seen_wal = Some(wal);
         Ok(())
     }
 
     /// Whether a connection keeps the write-ahead log open.
-    fn keeps_log(&self, session: SessionId) -> bool {
+    fn keeps_wal_open(&self, session: SessionId) -> bool {
         let state = self.session(session);
         state.gone.is_none() && state.seen_wal == Some(true)
     }
 }
 
 /// The error of a connection that was ended from outside.
-pub(super) fn ended() -> DbError {
+pub(super) fn closed_error() -> DbError {
     DbError::connection_lost("the connection is closed")
 }

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use rowlock_model::{Dialect, Row, Value};
 
 use crate::exec::Exec;
+use rowlock_sql_mysql_sqlite::bind_in_trigger;
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, StoredRow};
 use rowlock_sql_mysql_sqlite::exec::{Executor, Outcome};
-use rowlock_sql_mysql_sqlite::lower_in_trigger;
 use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::plan::trigger::{Event, Time, Trigger};
 use rowlock_sql_mysql_sqlite::plan::{Plan, PlanKind};
 use rowlock_sql_mysql_sqlite::value::truth;
 
 /// What happens to a row.
-pub(super) struct Firing<'r> {
+pub(super) struct TriggerContext<'r> {
     pub(super) time: Time,
     pub(super) event: Event,
     /// The values and the rowid.
@@ -31,7 +31,11 @@ pub(super) struct Firing<'r> {
 
 impl Exec<'_> {
     /// Fires the triggers of a table; `false` if one says to leave the row (`RAISE(IGNORE)`).
-    pub(super) fn fire(&mut self, table: &Arc<Table>, firing: &Firing<'_>) -> Result<bool, Stop> {
+    pub(super) fn fire(
+        &mut self,
+        table: &Arc<Table>,
+        firing: &TriggerContext<'_>,
+    ) -> Result<bool, Stop> {
         let schema = Rc::clone(&self.image.schema);
         // The newest first.
         for trigger in schema.triggers.iter().rev() {
@@ -58,7 +62,7 @@ impl Exec<'_> {
         &mut self,
         table: &Arc<Table>,
         trigger: &Trigger,
-        firing: &Firing<'_>,
+        firing: &TriggerContext<'_>,
     ) -> Result<bool, Stop> {
         let mut rows = Vec::new();
         for side in [firing.new, firing.old] {
@@ -94,14 +98,14 @@ impl Exec<'_> {
         or: Option<ConflictAction>,
     ) -> Result<(), Stop> {
         if let Some(when) = &trigger.when {
-            let found = self.run_part(table, when, None)?;
+            let found = self.run_trigger_statement(table, when, None)?;
             let value = found.rows.first().and_then(|row| row.first());
             if value.and_then(truth) != Some(true) {
                 return Ok(());
             }
         }
         for part in &trigger.body {
-            let outcome = self.run_part(table, part, or)?;
+            let outcome = self.run_trigger_statement(table, part, or)?;
             if !matches!(
                 part.tree,
                 rowlock_sql_mysql_sqlite::parse::ast::Statement::Query(_)
@@ -114,13 +118,13 @@ impl Exec<'_> {
         Ok(())
     }
 
-    fn run_part(
+    fn run_trigger_statement(
         &mut self,
         table: &Arc<Table>,
         part: &Parsed,
         or: Option<ConflictAction>,
     ) -> Result<Outcome, Stop> {
-        let mut plan: Plan = lower_in_trigger(part, &self.image, table)?;
+        let mut plan: Plan = bind_in_trigger(part, &self.image, table)?;
         match &mut plan.kind {
             PlanKind::Insert(insert) => insert.or = or.or(insert.or),
             PlanKind::Update(update) => update.or = or.or(update.or),
@@ -142,9 +146,9 @@ impl Exec<'_> {
         if self.image.schema.triggers.is_empty() {
             return Ok(Some(new));
         }
-        let goes_on = self.fire(
+        let proceeds = self.fire(
             table,
-            &Firing {
+            &TriggerContext {
                 time: Time::Before,
                 event: Event::Update,
                 new: Some((&new.values, new.rowid.unwrap_or(row.id))),
@@ -153,7 +157,7 @@ impl Exec<'_> {
                 or,
             },
         )?;
-        let Some(now) = self.image.row(table.id, row.id).filter(|_| goes_on) else {
+        let Some(now) = self.image.row(table.id, row.id).filter(|_| proceeds) else {
             return Ok(None);
         };
         let mut new = new;
@@ -166,11 +170,15 @@ impl Exec<'_> {
     }
 
     /// Deletes a row with its triggers; `false` if one says to leave it.
-    pub(super) fn delete_fired(&mut self, table: &Arc<Table>, rowid: i64) -> Result<bool, Stop> {
+    pub(super) fn delete_with_triggers(
+        &mut self,
+        table: &Arc<Table>,
+        rowid: i64,
+    ) -> Result<bool, Stop> {
         let Some(old) = self.image.row(table.id, rowid).cloned() else {
             return Ok(false);
         };
-        let firing = |time| Firing {
+        let firing = |time| TriggerContext {
             time,
             event: Event::Delete,
             new: None,
@@ -194,7 +202,7 @@ impl Exec<'_> {
         changed: &[usize],
         or: Option<ConflictAction>,
     ) -> Result<(), Stop> {
-        let firing = Firing {
+        let firing = TriggerContext {
             time: Time::After,
             event: if old.is_some() {
                 Event::Update

@@ -5,12 +5,12 @@
 //! page, so is an index, and page 1 holds the schema. Where that is not so, the numbers are refused.
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Column, DbError, Reply, Row, Value};
+use rowlock_model::{Column, DbError, QueryResult, Row, Value};
 
 use crate::Sqlite;
 use crate::image::Image;
-use crate::session::{Lock, Need};
-use crate::statement::Halt;
+use crate::session::{Lock, LockRequest};
+use crate::statement::Interrupt;
 use rowlock_sql_mysql_sqlite::errors;
 
 /// What fits into a page besides its header, in bytes of values.
@@ -18,18 +18,18 @@ const PAGE_FILL: usize = 3_500;
 
 /// The log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Log {
+pub(super) struct Wal {
     /// Pages in it.
     frames: u32,
     /// Those that are in the file as well.
-    copied: u32,
+    checkpointed: u32,
     /// A commit wrote pages that are not counted here.
-    is_vague: bool,
+    is_inexact: bool,
 }
 
 /// How much `PRAGMA wal_checkpoint` does ("Checkpoint a database", `sqlite3_wal_checkpoint_v2`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) enum Checkpoint {
+pub(super) enum CheckpointMode {
     /// What can be done without waiting.
     Passive,
     /// Everything; waits for the writer, and for readers of old pages.
@@ -40,19 +40,19 @@ pub(super) enum Checkpoint {
     Truncate,
 }
 
-impl Checkpoint {
+impl CheckpointMode {
     /// The one called so; any other word is `PASSIVE`.
-    pub(super) fn named(word: &str) -> Checkpoint {
+    pub(super) fn from_name(word: &str) -> CheckpointMode {
         match word.to_ascii_lowercase().as_str() {
-            "full" => Checkpoint::Full,
-            "restart" => Checkpoint::Restart,
-            "truncate" => Checkpoint::Truncate,
-            _ => Checkpoint::Passive,
+            "full" => CheckpointMode::Full,
+            "restart" => CheckpointMode::Restart,
+            "truncate" => CheckpointMode::Truncate,
+            _ => CheckpointMode::Passive,
         }
     }
 }
 
-fn size_of(value: &Value) -> usize {
+fn value_size(value: &Value) -> usize {
     match value {
         Value::Text(text) => text.len() + 2,
         Value::Bytes(bytes) => bytes.len() + 2,
@@ -61,8 +61,8 @@ fn size_of(value: &Value) -> usize {
 }
 
 /// How many pages a commit writes; `None` if it cannot be told.
-fn pages(before: &Image, after: &Image) -> Option<u32> {
-    let mut pages = u32::from(before.numbers != after.numbers);
+fn pages_written(before: &Image, after: &Image) -> Option<u32> {
+    let mut pages = u32::from(before.header_fields != after.header_fields);
     let names = |image: &Image| -> Vec<_> { image.schema.tables.values().map(|t| t.id).collect() };
     let has_schema_changed = !std::rc::Rc::ptr_eq(&before.schema, &after.schema);
     if has_schema_changed {
@@ -75,7 +75,7 @@ fn pages(before: &Image, after: &Image) -> Option<u32> {
     for table in after.schema.tables.values() {
         let old = before.schema.tables.values().find(|old| old.id == table.id);
         let rows = &after.data(table.id).rows;
-        let bytes = rows.values().flat_map(|row| row.iter().map(size_of));
+        let bytes = rows.values().flat_map(|row| row.iter().map(value_size));
         if bytes.sum::<usize>() + rows.len() * 8 > PAGE_FILL {
             return None;
         }
@@ -112,70 +112,75 @@ fn pages(before: &Image, after: &Image) -> Option<u32> {
 
 impl Sqlite {
     /// Where in the log a connection that begins to read now stands; 0 if it needs the file only.
-    pub(super) fn log_mark(&self) -> u32 {
+    pub(super) fn current_read_mark(&self) -> u32 {
         let log = self.file().log;
-        match log.copied == log.frames {
+        match log.checkpointed == log.frames {
             true => 0,
             false => log.frames,
         }
     }
 
     /// A commit adds its pages. The log begins anew if all of it is in the file and nobody reads it.
-    pub(super) fn log_commit(&mut self, session: SessionId, after: &Image) {
+    pub(super) fn append_to_wal(&mut self, session: SessionId, after: &Image) {
         if !self.file().wal {
             return;
         }
         if self.world.is_exact() {
             // Whether the log begins anew depends on its readers.
-            self.note_exclusive(session);
+            self.record_exclusive(session);
         }
         let written = match self.session(session).writes_all {
-            true => pages(&Image::default(), after),
-            false => pages(&self.file().image, after),
+            true => pages_written(&Image::default(), after),
+            false => pages_written(&self.file().image, after),
         };
-        let is_read = self.reads_log(session);
+        let is_read = self.has_other_wal_reader(session);
         let log = &mut self.file_mut().log;
-        if log.copied == log.frames && !is_read {
+        if log.checkpointed == log.frames && !is_read {
             log.frames = 0;
-            log.copied = 0;
+            log.checkpointed = 0;
         }
         log.frames += written.unwrap_or(0);
-        log.is_vague |= written.is_none();
+        log.is_inexact |= written.is_none();
     }
 
     /// The last connection copies the log into the file, and removes it.
-    pub(super) fn log_closed(&mut self) {
+    pub(super) fn close_wal_if_unused(&mut self) {
         if self
             .sessions()
             .all(|session| self.session(session).gone.is_some())
         {
-            self.file_mut().log = Log::default();
+            self.file_mut().log = Wal::default();
         }
     }
 
-    fn reads_log(&self, but: SessionId) -> bool {
+    fn has_other_wal_reader(&self, except: SessionId) -> bool {
         self.sessions()
-            .any(|other| other != but && self.session(other).log_mark > 0)
+            .any(|other| other != except && self.session(other).read_mark > 0)
     }
 
     /// Who keeps a checkpoint from ending.
-    pub(super) fn in_the_way_of(&self, session: SessionId, how: Checkpoint) -> Vec<SessionId> {
-        if how == Checkpoint::Passive || !self.file().wal {
+    pub(super) fn checkpoint_blockers(
+        &self,
+        session: SessionId,
+        mode: CheckpointMode,
+    ) -> Vec<SessionId> {
+        if mode == CheckpointMode::Passive || !self.file().wal {
             return Vec::new();
         }
-        let writers = self.in_the_way(session, Need::Write);
+        let writers = self.blockers(session, LockRequest::Write);
         if !writers.is_empty() {
             return writers;
         }
         let frames = self.file().log.frames;
-        let is_behind = |other: &SessionId| {
+        let blocks_checkpoint = |other: &SessionId| {
             let state = self.session(*other);
-            let reads_file = state.lock != Lock::None && state.log_mark == 0;
-            let is_old = state.log_mark > 0 && state.log_mark < frames;
-            let reads_log = state.log_mark > 0 && how >= Checkpoint::Restart;
-            *other != session && ((reads_file && self.log_mark() > 0) || is_old || reads_log)
+            let reads_file = state.lock != Lock::None && state.read_mark == 0;
+            let is_old = state.read_mark > 0 && state.read_mark < frames;
+            let reads_wal = state.read_mark > 0 && mode >= CheckpointMode::Restart;
+            *other != session
+                && ((reads_file && self.current_read_mark() > 0) || is_old || reads_wal)
         };
-        self.sessions().filter(is_behind).collect()
+        self.sessions().filter(blocks_checkpoint).collect()
     }
 
     /// `PRAGMA wal_checkpoint`: whether somebody was in the way, the pages in the log, and those that are in
@@ -183,53 +188,62 @@ impl Sqlite {
     pub(super) fn checkpoint(
         &mut self,
         session: SessionId,
-        how: Checkpoint,
-    ) -> Result<Reply, Halt> {
+        mode: CheckpointMode,
+    ) -> Result<QueryResult, Interrupt> {
         if self.session(session).lock != Lock::None {
-            return Err(Halt::error(errors::sqlite(6, "database table is locked")));
+            return Err(Interrupt::error(errors::sqlite(
+                6,
+                "database table is locked",
+            )));
         }
-        self.note_exclusive(session);
-        self.note_writer();
-        self.note_commit();
+        self.record_exclusive(session);
+        self.record_writer();
+        self.record_commit();
         if !self.file().wal {
-            return Ok(told([0, -1, -1]));
+            return Ok(checkpoint_result([0, -1, -1]));
         }
-        let is_busy = !self.in_the_way_of(session, how).is_empty();
+        let is_busy = !self.checkpoint_blockers(session, mode).is_empty();
         let state = self.session_mut(session);
-        let is_patient = state.settings.busy_timeout_ms > 0 && !state.gives_up;
-        state.gives_up = false;
-        if is_busy && is_patient {
-            return Err(Halt::Wait(Need::Checkpoint(how)));
+        let may_wait = state.settings.busy_timeout_ms > 0 && !state.checkpoint_timed_out;
+        state.checkpoint_timed_out = false;
+        if is_busy && may_wait {
+            return Err(Interrupt::Wait(LockRequest::Checkpoint(mode)));
         }
         let marks = self
             .sessions()
             .filter(|other| *other != session)
             .map(|other| self.session(other))
             .filter(|state| state.lock != Lock::None && state.snapshot.is_some());
-        let oldest = marks.map(|state| state.log_mark).min();
+        let oldest = marks.map(|state| state.read_mark).min();
         let log = &mut self.file_mut().log;
-        if log.is_vague {
+        if log.is_inexact {
             let what = "the number of pages in the log, after larger or dropped tables";
-            return Err(Halt::error(DbError::unsupported(what, None)));
+            return Err(Interrupt::error(DbError::unsupported(what, None)));
         }
-        log.copied = log.copied.max(oldest.unwrap_or(u32::MAX).min(log.frames));
-        if how == Checkpoint::Truncate && !is_busy {
+        log.checkpointed = log
+            .checkpointed
+            .max(oldest.unwrap_or(u32::MAX).min(log.frames));
+        if mode == CheckpointMode::Truncate && !is_busy {
             log.frames = 0;
-            log.copied = 0;
+            log.checkpointed = 0;
         }
-        let numbers = [i64::from(is_busy), log.frames.into(), log.copied.into()];
-        Ok(told(numbers))
+        let numbers = [
+            i64::from(is_busy),
+            log.frames.into(),
+            log.checkpointed.into(),
+        ];
+        Ok(checkpoint_result(numbers))
     }
 }
 
-fn told(numbers: [i64; 3]) -> Reply {
+fn checkpoint_result(numbers: [i64; 3]) -> QueryResult {
     let columns = ["busy", "log", "checkpointed"].map(|name| Column {
         name: name.into(),
         type_name: "null".into(),
     });
-    Reply {
+    QueryResult {
         columns: columns.into(),
         rows: [Row::from(numbers.map(Value::Int))].into(),
-        ..Reply::tag("PRAGMA")
+        ..QueryResult::tag("PRAGMA")
     }
 }

@@ -20,7 +20,7 @@ use rowlock_claims::claim::{
 use rowlock_model::Session;
 
 use super::ActorError;
-use super::lease::after;
+use super::lease::next_round;
 use super::params::Params;
 use rowlock_explorer::{Control, ProcessSpec, Worker};
 
@@ -79,7 +79,7 @@ async fn step(
         ..AdvisoryOptions::default()
     };
     let queue = Advisory::open(pool, dialect, config.table, options)?;
-    after(
+    next_round(
         left,
         advisory_round(&queue, config.limit, &config.settlement).await,
     )

@@ -16,10 +16,10 @@
 use std::sync::Arc;
 
 use rowlock_claims::guard::{Deadline, Guard, GuardError, GuardOptions, Mutation, Ownership};
-use rowlock_model::{Batch, DbError, Dialect, Host, Reply, Session, Value};
+use rowlock_model::{BatchResult, DbError, Dialect, Host, QueryResult, Session, Value};
 
 use super::ActorError;
-use super::params::{Params, wrong};
+use super::params::{Params, invalid_param};
 use rowlock_explorer::runtime::{SimHost, SimSession};
 use rowlock_explorer::{ProcessSpec, Worker};
 
@@ -43,7 +43,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     let deadline = match params.duration("deadline")? {
         None => Deadline::default(),
         Some(duration) => Deadline::from_seconds(duration.as_secs_f64())
-            .map_err(|error| wrong("deadline", &error.to_string()))?,
+            .map_err(|error| invalid_param("deadline", &error.to_string()))?,
     };
     // This actor reads no schema.
     let mut mutations = Mutation::NAMED.to_vec();
@@ -57,7 +57,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
             .unwrap_or("UPDATE object SET writer = $1 WHERE id = 1")
             .into(),
         stray: params.text("stray")?.map(Arc::from),
-        mutation: params.word("mutation", &mutations)?,
+        mutation: params.keyword("mutation", &mutations)?,
     };
     Ok(ProcessSpec::new(label, move |worker| {
         run(worker, config.clone())
@@ -76,7 +76,7 @@ async fn run(worker: Worker, config: Config) -> Result<(), TooFewSessions> {
         mutation: config.mutation,
         ..GuardOptions::default()
     };
-    let own = Lent {
+    let own = SharedSession {
         session: own,
         host: host.clone(),
         stray: config.stray.clone(),
@@ -85,7 +85,7 @@ async fn run(worker: Worker, config: Config) -> Result<(), TooFewSessions> {
     let Ok(mut guard) = Guard::acquire_on(&host, own, &config.configuration, options).await else {
         return Ok(());
     };
-    host.note("guarded", &[]);
+    host.emit("guarded", &[]);
     let written = write_all(&host, &mut guard, &mut destination, &config).await;
     let ended = match written {
         Ok(()) => guard.release(&host).await.map_err(Failed::from),
@@ -94,8 +94,8 @@ async fn run(worker: Worker, config: Config) -> Result<(), TooFewSessions> {
             Err(failed)
         }
     };
-    host.note(if ended.is_ok() { "success" } else { "failed" }, &[]);
-    host.note("unguarded", &[]);
+    host.emit(if ended.is_ok() { "success" } else { "failed" }, &[]);
+    host.emit("unguarded", &[]);
     Ok(())
 }
 
@@ -103,32 +103,32 @@ async fn run(worker: Worker, config: Config) -> Result<(), TooFewSessions> {
 const USES_BEFORE_THE_FIRST_WRITE: u8 = 4;
 
 /// The guard's connection, which is not the guard's alone.
-struct Lent {
+struct SharedSession {
     session: SimSession,
     host: SimHost,
     stray: Option<Arc<str>>,
     uses: u8,
 }
 
-impl Session for Lent {
+impl Session for SharedSession {
     fn dialect(&self) -> Dialect {
         self.session.dialect()
     }
 
-    async fn exec(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         if self.uses == USES_BEFORE_THE_FIRST_WRITE
             && let Some(stray) = self.stray.take()
         {
             self.host.name_step("stray");
-            self.session.exec(&stray, &[]).await?;
+            self.session.execute(&stray, &[]).await?;
             self.host.name_step("prove");
         }
         self.uses = self.uses.saturating_add(1);
-        self.session.exec(sql, args).await
+        self.session.execute(sql, args).await
     }
 
-    async fn batch(&mut self, sql: &str) -> Result<Batch, DbError> {
-        self.session.batch(sql).await
+    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
+        self.session.batch_execute(sql).await
     }
 
     async fn close(self) -> Result<(), DbError> {
@@ -154,7 +154,7 @@ impl From<DbError> for Failed {
 
 async fn write_all<H: Host>(
     host: &H,
-    guard: &mut Guard<Lent>,
+    guard: &mut Guard<SharedSession>,
     destination: &mut H::Session,
     config: &Config,
 ) -> Result<(), Failed> {
@@ -163,7 +163,7 @@ async fn write_all<H: Host>(
     for _ in 0..config.operations {
         ownership.before_operation(host).await?;
         host.name_step("write");
-        destination.exec(&config.write, &process).await?;
+        destination.execute(&config.write, &process).await?;
     }
     Ok(ownership.after_final_operation(host).await?)
 }

@@ -20,8 +20,8 @@
 use std::time::Duration;
 
 use rowlock_claims::claim::{
-    ClaimError, Lease, LeaseLength, LeaseOptions, Next, Pool, Round, Settlement, Table, TokenRule,
-    lease_round,
+    ClaimError, Lease, LeaseDuration, LeaseOptions, Pool, Recovery, RoundStats, Settlement, Table,
+    TokenRule, lease_round,
 };
 use rowlock_model::{Host, Session};
 
@@ -47,12 +47,12 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     let options = LeaseOptions {
         lease: params
             .duration("lease")?
-            .map(LeaseLength::new)
+            .map(LeaseDuration::new)
             .unwrap_or_default(),
-        token: params.word("token", &tokens)?.unwrap_or_default(),
+        token: params.keyword("token", &tokens)?.unwrap_or_default(),
         clock: params.clock()?,
         fifo: params.fifo()?,
-        without_keeper: !params.flag("keeper", true)?,
+        without_heartbeat: !params.flag("keeper", true)?,
         mutation: params.mutation()?,
         ..LeaseOptions::default()
     };
@@ -83,20 +83,20 @@ async fn step(
     worker.host.sleep(Duration::ZERO).await;
     let pool = Pool::with_sessions(worker.host, worker.sessions);
     let queue = Lease::open(pool, dialect, config.table, config.options)?;
-    after(
+    next_round(
         left,
         lease_round(&queue, config.limit, &config.settlement).await,
     )
 }
 
 /// Whether there is another round.
-pub(super) fn after(
+pub(super) fn next_round(
     left: Option<u32>,
-    round: Result<Round, ClaimError>,
+    round: Result<RoundStats, ClaimError>,
 ) -> Result<Control<Option<u32>>, ClaimError> {
     let found = match round {
         Ok(round) => round.claimed > 0,
-        Err(error) if error.next() == Next::GiveUp => return Err(error),
+        Err(error) if error.recovery() == Recovery::GiveUp => return Err(error),
         Err(_) => true,
     };
     Ok(match left {

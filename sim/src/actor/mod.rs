@@ -78,7 +78,7 @@ pub fn process(
             });
         }
     };
-    params.promises("except")?;
+    params.validate_invariant_names("except")?;
     params.finish()?;
     Ok(spec)
 }
@@ -87,7 +87,7 @@ pub fn process(
 /// those that a process takes back with `except = "one live holder"`, because something else in the
 /// case breaks them.
 #[must_use]
-pub fn watch<'a>(
+pub fn add_monitors<'a>(
     mut explorer: Explorer,
     actors: impl IntoIterator<Item = (&'a str, &'a BTreeMap<Arc<str>, Value>)>,
 ) -> Explorer {
@@ -104,33 +104,33 @@ pub fn watch<'a>(
         let names = params.get("except").and_then(Value::as_str);
         except.extend(names.unwrap_or_default().split(", "));
     }
-    let watched = |promise| (lease || row_lock) && !except.contains(&promise);
-    if watched(claim::ONE_LIVE_HOLDER) {
+    let is_enabled = |invariant| (lease || row_lock) && !except.contains(&invariant);
+    if is_enabled(claim::ONE_LIVE_HOLDER) {
         explorer = explorer.monitor(rules::OneLiveHolder);
     }
-    if watched(claim::ONLY_THE_HOLDER_SETTLES) {
+    if is_enabled(claim::ONLY_THE_HOLDER_SETTLES) {
         explorer = explorer.monitor(rules::OnlyTheHolderSettles);
     }
-    if watched(claim::SETTLED_ONCE) {
+    if is_enabled(claim::SETTLED_ONCE) {
         explorer = explorer.monitor(rules::SettledOnce);
     }
-    if watched(claim::ATTEMPTS_ARE_COUNTED) && lease {
+    if is_enabled(claim::ATTEMPTS_ARE_COUNTED) && lease {
         explorer = explorer.monitor(rules::EveryClaimCounts);
     }
-    if watched(claim::ATTEMPTS_ARE_COUNTED) && row_lock {
+    if is_enabled(claim::ATTEMPTS_ARE_COUNTED) && row_lock {
         explorer = explorer.monitor(rules::EveryRetryCounts);
     }
     if guard && !except.contains(&guarded::ONE_WRITER) {
         explorer = explorer.monitor(rules::OneWriter);
     }
     if guard && !except.contains(&guarded::SUCCESS_WAS_ALONE) {
-        explorer = explorer.monitor(rules::SuccessWasAlone);
+        explorer = explorer.monitor(rules::SuccessIsExclusive);
     }
-    if transaction && !except.contains(&written::TOLD_IS_STORED) {
+    if transaction && !except.contains(&written::REPORTED_IS_STORED) {
         explorer = explorer.monitor(path_rules::CommitIsStored);
     }
     if path {
-        explorer = path_rules::watch(explorer, &except);
+        explorer = path_rules::add_monitors(explorer, &except);
     }
     explorer
 }

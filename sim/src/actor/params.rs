@@ -36,7 +36,7 @@ impl<'a> Params<'a> {
         match self.get(name) {
             None => Ok(None),
             Some(Value::Text(text)) => Ok(Some(text)),
-            Some(_) => Err(wrong(name, "a text")),
+            Some(_) => Err(invalid_param(name, "a text")),
         }
     }
 
@@ -45,7 +45,7 @@ impl<'a> Params<'a> {
         match self.get(name) {
             None => Ok(default),
             Some(Value::Bool(flag)) => Ok(*flag),
-            Some(_) => Err(wrong(name, "true or false")),
+            Some(_) => Err(invalid_param(name, "true or false")),
         }
     }
 
@@ -54,9 +54,9 @@ impl<'a> Params<'a> {
         match self.get(name) {
             None => Ok(default),
             Some(Value::Int(number)) => {
-                u32::try_from(*number).map_err(|_| wrong(name, "a number from 0"))
+                u32::try_from(*number).map_err(|_| invalid_param(name, "a number from 0"))
             }
-            Some(_) => Err(wrong(name, "a number from 0")),
+            Some(_) => Err(invalid_param(name, "a number from 0")),
         }
     }
 
@@ -65,14 +65,14 @@ impl<'a> Params<'a> {
         let Some(text) = self.text(name)? else {
             return Ok(None);
         };
-        match rowlock_scenarios::scenario::duration(text) {
+        match rowlock_scenarios::scenario::parse_duration(text) {
             Ok(duration) => Ok(Some(duration)),
-            Err(why) => Err(wrong(name, &format!("a length of time: {why}"))),
+            Err(why) => Err(invalid_param(name, &format!("a length of time: {why}"))),
         }
     }
 
     /// One of several words.
-    pub(super) fn word<T: Copy>(
+    pub(super) fn keyword<T: Copy>(
         &mut self,
         name: &'static str,
         words: &[(&str, T)],
@@ -84,7 +84,10 @@ impl<'a> Params<'a> {
             Some((_, value)) => Ok(Some(*value)),
             None => {
                 let words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-                Err(wrong(name, &format!("one of: {}", words.join(", "))))
+                Err(invalid_param(
+                    name,
+                    &format!("one of: {}", words.join(", ")),
+                ))
             }
         }
     }
@@ -126,10 +129,13 @@ impl<'a> Params<'a> {
             "retry" => Ok(Settlement::Retry),
             _ => {
                 let delay = text.strip_prefix("retry after ");
-                let delay = delay.map(rowlock_scenarios::scenario::duration);
+                let delay = delay.map(rowlock_scenarios::scenario::parse_duration);
                 match delay {
                     Some(Ok(delay)) => Ok(Settlement::RetryAfter(delay)),
-                    _ => Err(wrong("settle", "one of: ack, drop, retry, retry after 5s")),
+                    _ => Err(invalid_param(
+                        "settle",
+                        "one of: ack, drop, retry, retry after 5s",
+                    )),
                 }
             }
         }
@@ -138,28 +144,31 @@ impl<'a> Params<'a> {
     /// Whose clock decides: `clock = "host"`, `"database"`.
     pub(super) fn clock(&mut self) -> Result<Clock, ActorError> {
         let words = [("host", Clock::Host), ("database", Clock::Database)];
-        Ok(self.word("clock", &words)?.unwrap_or_default())
+        Ok(self.keyword("clock", &words)?.unwrap_or_default())
     }
 
     /// Whether the queue is FIFO: `fifo = "lock"`, `"counts"`.
     pub(super) fn fifo(&mut self) -> Result<Option<FifoGuard>, ActorError> {
         let words = [("lock", FifoGuard::Lock), ("counts", FifoGuard::Counts)];
-        self.word("fifo", &words)
+        self.keyword("fifo", &words)
     }
 
     /// A deliberate mistake, by name.
     pub(super) fn mutation(&mut self) -> Result<Option<Mutation>, ActorError> {
-        self.word("mutation", &Mutation::NAMED)
+        self.keyword("mutation", &Mutation::NAMED)
     }
 
     /// Names of promises, with `, ` between them.
-    pub(super) fn promises(&mut self, name: &'static str) -> Result<(), ActorError> {
+    pub(super) fn validate_invariant_names(
+        &mut self,
+        name: &'static str,
+    ) -> Result<(), ActorError> {
         let text = self.text(name)?.unwrap_or_default();
         let all = [&claim::ALL[..], &guarded::ALL, &written::ALL].concat();
         let known = |word: &str| word.is_empty() || all.contains(&word);
         match text.split(", ").all(known) {
             true => Ok(()),
-            false => Err(wrong(name, &format!("some of: {}", all.join(", ")))),
+            false => Err(invalid_param(name, &format!("some of: {}", all.join(", ")))),
         }
     }
 
@@ -179,7 +188,7 @@ impl<'a> Params<'a> {
 }
 
 /// A value that does not fit.
-pub(super) fn wrong(name: &str, expected: &str) -> ActorError {
+pub(super) fn invalid_param(name: &str, expected: &str) -> ActorError {
     ActorError {
         param: Some(name.into()),
         message: format!("`{name}` must be {expected}"),

@@ -3,31 +3,36 @@
 use rowlock_model::Value;
 use rowlock_model::invariants::write_path;
 
-use rowlock_explorer::{Explorer, Inspect, Monitor, Remark, Seen, What};
+use rowlock_explorer::{
+    CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
+};
 
 /// Adds all of them but for `except`.
-pub(super) fn watch(mut explorer: Explorer, except: &[&str]) -> Explorer {
-    let watched = |promise| !except.contains(&promise);
-    if watched(write_path::A_LOST_RACE_IS_INVISIBLE) {
+pub(super) fn add_monitors(mut explorer: Explorer, except: &[&str]) -> Explorer {
+    let is_checked = |promise| !except.contains(&promise);
+    if is_checked(write_path::A_LOST_RACE_IS_INVISIBLE) {
         explorer = explorer.monitor(LostRaceIsInvisible);
     }
-    if watched(write_path::ONE_CREATOR) {
+    if is_checked(write_path::ONE_CREATOR) {
         explorer = explorer.monitor(OneCreator);
     }
     for (name, note) in [
         (write_path::ACKNOWLEDGED_IS_STORED, "acknowledged"),
-        (write_path::TOLD_IS_STORED, "told"),
+        (write_path::REPORTED_IS_STORED, "told"),
     ] {
-        if watched(name) {
-            explorer = explorer.monitor(IsStored { name, note });
+        if is_checked(name) {
+            explorer = explorer.monitor(IsStored { name, event: note });
         }
     }
     explorer
 }
 
-fn note<'a>(seen: &Seen<'a>, name: &str) -> Option<&'a [Value]> {
-    match seen.what {
-        What::Note { name: told, values } if told == name => Some(values),
+fn event_values<'a>(observation: &Observation<'a>, name: &str) -> Option<&'a [Value]> {
+    match observation.kind {
+        ObservationKind::Emitted {
+            name: emitted,
+            values,
+        } if emitted == name => Some(values),
         _ => None,
     }
 }
@@ -43,17 +48,24 @@ impl Monitor for LostRaceIsInvisible {
         write_path::A_LOST_RACE_IS_INVISIBLE
     }
 
-    fn start(&self) {}
+    fn initial_state(&self) {}
 
-    fn see(&self, (): &mut (), seen: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
-        match note(seen, "failed") {
-            Some([code, ..]) => Remark::Violated(format!("{} is told of error {code}", seen.name)),
-            _ => Remark::Fine,
+    fn observe(
+        &self,
+        (): &mut (),
+        observation: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        match event_values(observation, "failed") {
+            Some([code, ..]) => {
+                MonitorResult::Violated(format!("{} is told of error {code}", observation.name))
+            }
+            _ => MonitorResult::Ok,
         }
     }
 
-    fn ignores(&self, seen: &Seen<'_>) -> bool {
-        note(seen, "failed").is_none()
+    fn ignores(&self, observation: &Observation<'_>) -> bool {
+        event_values(observation, "failed").is_none()
     }
 
     fn is_symmetric(&self) -> bool {
@@ -73,24 +85,32 @@ impl Monitor for OneCreator {
         write_path::ONE_CREATOR
     }
 
-    fn start(&self) -> Vec<Value> {
+    fn initial_state(&self) -> Vec<Value> {
         Vec::new()
     }
 
-    fn see(&self, made: &mut Vec<Value>, seen: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
-        let Some([key, ..]) = note(seen, "created") else {
-            return Remark::Fine;
+    fn observe(
+        &self,
+        created: &mut Vec<Value>,
+        observation: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        let Some([key, ..]) = event_values(observation, "created") else {
+            return MonitorResult::Ok;
         };
-        if made.contains(key) {
-            return Remark::Violated(format!("{} believes to have made {key} as well", seen.name));
+        if created.contains(key) {
+            return MonitorResult::Violated(format!(
+                "{} believes to have made {key} as well",
+                observation.name
+            ));
         }
-        made.push(key.clone());
-        made.sort_by_key(Value::to_string);
-        Remark::Fine
+        created.push(key.clone());
+        created.sort_by_key(Value::to_string);
+        MonitorResult::Ok
     }
 
-    fn ignores(&self, seen: &Seen<'_>) -> bool {
-        note(seen, "created").is_none()
+    fn ignores(&self, observation: &Observation<'_>) -> bool {
+        event_values(observation, "created").is_none()
     }
 
     fn is_symmetric(&self) -> bool {
@@ -102,7 +122,7 @@ impl Monitor for OneCreator {
 #[derive(Clone, Copy, Debug)]
 struct IsStored {
     name: &'static str,
-    note: &'static str,
+    event: &'static str,
 }
 
 impl Monitor for IsStored {
@@ -112,25 +132,30 @@ impl Monitor for IsStored {
         self.name
     }
 
-    fn start(&self) {}
+    fn initial_state(&self) {}
 
-    fn see(&self, (): &mut (), seen: &Seen<'_>, db: &mut Inspect<'_>) -> Remark {
+    fn observe(
+        &self,
+        (): &mut (),
+        observation: &Observation<'_>,
+        db: &mut CommittedState<'_>,
+    ) -> MonitorResult {
         let Some([Value::Int(channel), Value::Int(session), Value::Int(height)]) =
-            note(seen, self.note)
+            event_values(observation, self.event)
         else {
-            return Remark::Fine;
+            return MonitorResult::Ok;
         };
         let sql = format!(
             "SELECT height FROM tower_acked \
              WHERE channel = {channel} AND session = {session} AND height = {height}"
         );
         match db.query(&sql, &[]) {
-            Ok(rows) if rows.is_empty() => Remark::Violated(format!(
+            Ok(rows) if rows.is_empty() => MonitorResult::Violated(format!(
                 "{} is told of height {height}, which is not stored",
-                seen.name
+                observation.name
             )),
-            Ok(_) => Remark::Fine,
-            Err(error) => Remark::Failed(error),
+            Ok(_) => MonitorResult::Ok,
+            Err(error) => MonitorResult::Failed(error),
         }
     }
 
@@ -147,22 +172,27 @@ impl Monitor for CommitIsStored {
     type State = ();
 
     fn name(&self) -> &str {
-        write_path::TOLD_IS_STORED
+        write_path::REPORTED_IS_STORED
     }
 
-    fn start(&self) {}
+    fn initial_state(&self) {}
 
-    fn see(&self, (): &mut (), seen: &Seen<'_>, db: &mut Inspect<'_>) -> Remark {
-        let Some([Value::Text(stored)]) = note(seen, "committed") else {
-            return Remark::Fine;
+    fn observe(
+        &self,
+        (): &mut (),
+        observation: &Observation<'_>,
+        db: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        let Some([Value::Text(stored)]) = event_values(observation, "committed") else {
+            return MonitorResult::Ok;
         };
         match db.query(stored, &[]) {
-            Ok(rows) if rows.is_empty() => Remark::Violated(format!(
+            Ok(rows) if rows.is_empty() => MonitorResult::Violated(format!(
                 "{} is told of a commit that stored nothing",
-                seen.name
+                observation.name
             )),
-            Ok(_) => Remark::Fine,
-            Err(error) => Remark::Failed(error),
+            Ok(_) => MonitorResult::Ok,
+            Err(error) => MonitorResult::Failed(error),
         }
     }
 

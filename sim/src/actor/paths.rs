@@ -21,20 +21,20 @@ use std::time::Duration;
 
 use rowlock_claims::claim::Pool;
 use rowlock_claims::retry::{RetryPolicy, TransactionError};
-use rowlock_lnd::bucket::{BucketError, CreateBucket, Creation};
+use rowlock_lnd::bucket::{BucketError, CreateBucket, InsertMode};
 use rowlock_lnd::cache::CacheRule;
 use rowlock_lnd::graph::{Edge, Graph};
 use rowlock_lnd::link_node::{CloseChannel, OpenChannel};
-use rowlock_lnd::tower::{Ack, MutexOrder, Tower, TowerRules};
+use rowlock_lnd::tower::{Ack, MutexOrder, Tower, TowerOptions};
 use rowlock_lnd::{Store, Touch};
 use rowlock_model::{Host, Task as _, Value};
 
 use super::ActorError;
-use super::params::{Params, wrong};
+use super::params::{Params, invalid_param};
 use rowlock_explorer::{ProcessSpec, Worker};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Deed {
+enum Operation {
     OpenChannel,
     CloseChannel,
     AddEdge,
@@ -46,20 +46,20 @@ enum Deed {
     CloseTowerChannel,
 }
 
-const DEEDS: [(&str, Deed); 9] = [
-    ("open channel", Deed::OpenChannel),
-    ("close channel", Deed::CloseChannel),
-    ("add edge", Deed::AddEdge),
-    ("prune nodes", Deed::PruneNodes),
-    ("create bucket", Deed::CreateBucket),
-    ("commit update", Deed::CommitUpdate),
-    ("acknowledge", Deed::Acknowledge),
-    ("ask", Deed::Ask),
-    ("close tower channel", Deed::CloseTowerChannel),
+const OPERATIONS: [(&str, Operation); 9] = [
+    ("open channel", Operation::OpenChannel),
+    ("close channel", Operation::CloseChannel),
+    ("add edge", Operation::AddEdge),
+    ("prune nodes", Operation::PruneNodes),
+    ("create bucket", Operation::CreateBucket),
+    ("commit update", Operation::CommitUpdate),
+    ("acknowledge", Operation::Acknowledge),
+    ("ask", Operation::Ask),
+    ("close tower channel", Operation::CloseTowerChannel),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Held {
+enum MutexMode {
     Never,
     Always,
     BeforeConnection,
@@ -69,12 +69,12 @@ enum Held {
 /// What an actor of this kind was told.
 #[derive(Clone)]
 struct Config {
-    deeds: Arc<[Deed]>,
+    operations: Arc<[Operation]>,
     attempts: u32,
     peer: Arc<str>,
     channel: i64,
     touch: Touch,
-    held: Held,
+    mutex: MutexMode,
     bucket: CreateBucket,
     ack: Ack,
     cache: CacheRule,
@@ -82,15 +82,15 @@ struct Config {
 }
 
 pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpec, ActorError> {
-    let words: Vec<&str> = DEEDS.iter().map(|(word, _)| *word).collect();
+    let words: Vec<&str> = OPERATIONS.iter().map(|(word, _)| *word).collect();
     let expected = format!("one or more of: {}", words.join(", "));
     let does = params.text("does")?.unwrap_or_default();
-    let deed = |word: &str| DEEDS.iter().find(|(name, _)| *name == word.trim());
-    let deeds = does
+    let operation = |word: &str| OPERATIONS.iter().find(|(name, _)| *name == word.trim());
+    let operations = does
         .split(',')
-        .map(|word| deed(word).map(|(_, deed)| *deed));
-    let deeds: Option<Arc<[Deed]>> = deeds.collect();
-    let deeds = deeds.ok_or_else(|| wrong("does", &expected))?;
+        .map(|word| operation(word).map(|(_, operation)| *operation));
+    let operations: Option<Arc<[Operation]>> = operations.collect();
+    let operations = operations.ok_or_else(|| invalid_param("does", &expected))?;
     let touches = [
         ("none", Touch::None),
         ("lock", Touch::Lock),
@@ -98,31 +98,33 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
         ("count", Touch::Count),
     ];
     let orders = [
-        ("never", Held::Never),
-        ("always", Held::Always),
-        ("before connection", Held::BeforeConnection),
-        ("inside transaction", Held::InsideTransaction),
+        ("never", MutexMode::Never),
+        ("always", MutexMode::Always),
+        ("before connection", MutexMode::BeforeConnection),
+        ("inside transaction", MutexMode::InsideTransaction),
     ];
     let rules = [
         ("keep", CacheRule::Keep),
         ("evict each attempt", CacheRule::EvictEachAttempt),
         ("publish after commit", CacheRule::PublishAfterCommit),
     ];
-    let creations = [("bare", Creation::Bare), ("upsert", Creation::Upsert)];
+    let creations = [("bare", InsertMode::Plain), ("upsert", InsertMode::Upsert)];
     let channel = params.number("channel", 1)?.into();
     let seq = params.number("seq", 1)?.into();
     let config = Config {
-        deeds,
+        operations,
         attempts: params.number("attempts", 10)?,
         peer: params.text("peer")?.unwrap_or("p").into(),
         channel,
-        touch: params.word("touch", &touches)?.unwrap_or_default(),
-        held: params.word("mutex", &orders)?.unwrap_or(Held::Never),
+        touch: params.keyword("touch", &touches)?.unwrap_or_default(),
+        mutex: params
+            .keyword("mutex", &orders)?
+            .unwrap_or(MutexMode::Never),
         bucket: CreateBucket {
             parent: None,
             key: params.text("key")?.unwrap_or("k").into(),
             if_not_exists: params.flag("if_not_exists", false)?,
-            creation: params.word("creation", &creations)?.unwrap_or_default(),
+            creation: params.keyword("creation", &creations)?.unwrap_or_default(),
         },
         ack: Ack {
             session: params.number("session", 1)?.into(),
@@ -131,7 +133,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
             channel,
             height: params.number("height", 7)?.into(),
         },
-        cache: params.word("cache", &rules)?.unwrap_or_default(),
+        cache: params.keyword("cache", &rules)?.unwrap_or_default(),
         asks_after: params.duration("asks_after")?,
     };
     Ok(ProcessSpec::new(label, move |worker| {
@@ -150,33 +152,33 @@ async fn run(worker: Worker, config: Config) {
     let host = worker.host.clone();
     let policy = RetryPolicy {
         attempts: config.attempts,
-        first_pause: Duration::ZERO,
-        longest_pause: Duration::ZERO,
+        initial_backoff: Duration::ZERO,
+        max_backoff: Duration::ZERO,
         ..RetryPolicy::default()
     };
     let pool = Pool::with_sessions(worker.host, worker.sessions);
     let shared = Arc::new(Shared {
         store: Store::new(pool, policy, None),
-        graph: Graph::new(1, config.held != Held::Never),
-        tower: Tower::new(TowerRules {
+        graph: Graph::new(1, config.mutex != MutexMode::Never),
+        tower: Tower::new(TowerOptions {
             touch: config.touch,
             cache: config.cache,
-            mutex: match config.held {
-                Held::Never | Held::Always => MutexOrder::Never,
-                Held::BeforeConnection => MutexOrder::BeforeConnection,
-                Held::InsideTransaction => MutexOrder::InsideTransaction,
+            mutex: match config.mutex {
+                MutexMode::Never | MutexMode::Always => MutexOrder::Never,
+                MutexMode::BeforeConnection => MutexOrder::BeforeConnection,
+                MutexMode::InsideTransaction => MutexOrder::InsideTransaction,
             },
         }),
     });
-    if let [deed] = config.deeds[..] {
-        return act(deed, &shared, &config).await;
+    if let [operation] = config.operations[..] {
+        return run_operation(operation, &shared, &config).await;
     }
-    let deeds: Vec<Deed> = config.deeds.to_vec();
-    let tasks: Vec<_> = deeds
+    let operations: Vec<Operation> = config.operations.to_vec();
+    let tasks: Vec<_> = operations
         .into_iter()
-        .map(|deed| {
+        .map(|operation| {
             let (shared, config) = (Arc::clone(&shared), config.clone());
-            host.spawn(async move { act(deed, &shared, &config).await })
+            host.spawn(async move { run_operation(operation, &shared, &config).await })
         })
         .collect();
     for task in tasks {
@@ -185,75 +187,75 @@ async fn run(worker: Worker, config: Config) {
 }
 
 /// Does one thing, and tells the host what came of it.
-async fn act<H: Host>(deed: Deed, shared: &Shared<H>, config: &Config) {
+async fn run_operation<H: Host>(operation: Operation, shared: &Shared<H>, config: &Config) {
     let (store, ack) = (&shared.store, config.ack);
     let entry: [Value; 3] = [ack.channel, ack.session, ack.height].map(Value::Int);
     let host = store.host();
-    match deed {
-        Deed::OpenChannel => {
+    match operation {
+        Operation::OpenChannel => {
             let mut work = OpenChannel {
                 channel: config.channel,
                 peer: Arc::clone(&config.peer),
                 touch: config.touch,
             };
-            told(host, &store.run(&mut work).await);
+            emit_failure(host, &store.run(&mut work).await);
         }
-        Deed::CloseChannel => {
+        Operation::CloseChannel => {
             let mut work = CloseChannel {
                 channel: config.channel,
                 peer: Arc::clone(&config.peer),
             };
-            told(host, &store.run(&mut work).await);
+            emit_failure(host, &store.run(&mut work).await);
         }
-        Deed::AddEdge => {
+        Operation::AddEdge => {
             let edge = Edge { id: 1, a: 2, b: 3 };
-            told(host, &shared.graph.add_edge(store, edge).await);
+            emit_failure(host, &shared.graph.add_edge(store, edge).await);
         }
-        Deed::PruneNodes => told(host, &shared.graph.prune_nodes(store).await),
-        Deed::CreateBucket => {
+        Operation::PruneNodes => emit_failure(host, &shared.graph.prune_nodes(store).await),
+        Operation::CreateBucket => {
             let result = store.run(&mut config.bucket.clone()).await;
-            told(host, &result);
+            emit_failure(host, &result);
             let key = Value::Text(Arc::clone(&config.bucket.key));
             match result {
-                Ok(bucket) if bucket.is_new => host.note("created", &[key]),
-                Err(TransactionError::Refused(BucketError::Exists)) | Ok(_) => {
-                    host.note("found", &[key]);
+                Ok(bucket) if bucket.is_new => host.emit("created", &[key]),
+                Err(TransactionError::Application(BucketError::Exists)) | Ok(_) => {
+                    host.emit("found", &[key]);
                 }
                 Err(_) => {}
             }
         }
-        Deed::CommitUpdate => {
+        Operation::CommitUpdate => {
             let result = shared.tower.commit_update(store, ack.session, ack.seq);
-            told(host, &result.await);
+            emit_failure(host, &result.await);
         }
-        Deed::Acknowledge => {
+        Operation::Acknowledge => {
             let result = shared.tower.ack_update(store, ack).await;
-            told(host, &result);
+            emit_failure(host, &result);
             if result.is_ok() {
-                host.note("acknowledged", &entry);
+                host.emit("acknowledged", &entry);
             }
         }
-        Deed::Ask => {
+        Operation::Ask => {
             if let Some(time) = config.asks_after {
                 host.sleep(time).await;
             }
             let key = (ack.channel, ack.session);
             let result = shared.tower.is_acked(store, key, ack.height).await;
-            told(host, &result);
+            emit_failure(host, &result);
             if matches!(result, Ok(true)) {
-                host.note("told", &entry);
+                host.emit("told", &entry);
             }
         }
-        Deed::CloseTowerChannel => {
+        Operation::CloseTowerChannel => {
             let closed = shared.tower.mark_channel_closed(store, ack.channel, 100);
-            told(host, &closed.await);
+            emit_failure(host, &closed.await);
         }
     }
 }
 
 /// An error of the database that reaches the caller is told as `failed`, with its code.
-fn told<H: Host, T, R>(host: &H, result: &Result<T, TransactionError<R>>) {
+fn emit_failure<H: Host, T, R>(host: &H, result: &Result<T, TransactionError<R>>) {
     if let Err(TransactionError::Database(error)) = result {
-        host.note("failed", &[Value::text(&*error.code)]);
+        host.emit("failed", &[Value::text(&*error.code)]);
     }
 }

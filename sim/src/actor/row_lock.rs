@@ -14,12 +14,12 @@
 //! | `mutation` | | a deliberate mistake, see [`rowlock_claims::claim::Mutation`] |
 
 use rowlock_claims::claim::{
-    ClaimError, Pool, RowLock, RowLockOptions, Settlement, Table, Transaction, row_lock_round,
+    ClaimError, ClaimIsolation, Pool, RowLock, RowLockOptions, Settlement, Table, row_lock_round,
 };
 use rowlock_model::{Isolation, Session};
 
 use super::ActorError;
-use super::lease::after;
+use super::lease::next_round;
 use super::params::Params;
 use rowlock_explorer::{Control, ProcessSpec, Worker};
 
@@ -34,19 +34,19 @@ struct Config {
 
 pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpec, ActorError> {
     let transactions = [
-        ("read committed", Transaction::ReadCommitted),
-        ("default", Transaction::DatabaseDefault),
+        ("read committed", ClaimIsolation::ReadCommitted),
+        ("default", ClaimIsolation::DatabaseDefault),
         (
             "repeatable read",
-            Transaction::At(Isolation::RepeatableRead),
+            ClaimIsolation::At(Isolation::RepeatableRead),
         ),
-        ("serializable", Transaction::At(Isolation::Serializable)),
+        ("serializable", ClaimIsolation::At(Isolation::Serializable)),
     ];
     let config = Config {
         table: params.table()?,
         options: RowLockOptions {
             transaction: params
-                .word("transaction", &transactions)?
+                .keyword("transaction", &transactions)?
                 .unwrap_or_default(),
             clock: params.clock()?,
             fifo: params.fifo()?,
@@ -61,22 +61,24 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
         0 => None,
         rounds => Some(rounds),
     };
-    Ok(ProcessSpec::steps(label, rounds, move |worker, left| {
-        step(worker, left, config.clone())
-    }))
+    Ok(ProcessSpec::steps(
+        label,
+        rounds,
+        move |worker, remaining| step(worker, remaining, config.clone()),
+    ))
 }
 
 /// One round; the local state is how many are left.
 async fn step(
     worker: Worker,
-    left: Option<u32>,
+    remaining: Option<u32>,
     config: Config,
 ) -> Result<Control<Option<u32>>, ClaimError> {
     let dialect = worker.sessions[0].dialect();
     let pool = Pool::with_sessions(worker.host, worker.sessions);
     let queue = RowLock::open(pool, dialect, config.table, config.options)?;
-    after(
-        left,
+    next_round(
+        remaining,
         row_lock_round(&queue, config.limit, &config.settlement).await,
     )
 }

@@ -9,31 +9,31 @@ use rowlock_model::invariants::claim;
 use rowlock_model::invariants::guard as guarded;
 use rowlock_model::schedule::{Choice, ProcessId};
 
-use rowlock_explorer::{Inspect, Monitor, Remark, Seen, What};
+use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
 
 /// A note of the library by a process.
-struct Told<'a> {
+struct RowEvent<'a> {
     process: ProcessId,
     name: &'a str,
     id: &'a Value,
     values: &'a [Value],
 }
 
-fn told<'a>(seen: &Seen<'a>) -> Option<Told<'a>> {
-    let What::Note { name, values } = seen.what else {
+fn row_event<'a>(observation: &Observation<'a>) -> Option<RowEvent<'a>> {
+    let ObservationKind::Emitted { name, values } = observation.kind else {
         return None;
     };
-    Some(Told {
-        process: seen.process?,
+    Some(RowEvent {
+        process: observation.process?,
         name,
         id: values.first()?,
         values,
     })
 }
 
-fn crashed(seen: &Seen<'_>) -> Option<ProcessId> {
-    match (seen.choice, seen.what) {
-        (Choice::Crash(process), What::Other) => Some(process),
+fn crashed_process(observation: &Observation<'_>) -> Option<ProcessId> {
+    match (observation.choice, observation.kind) {
+        (Choice::Crash(process), ObservationKind::Other) => Some(process),
         _ => None,
     }
 }
@@ -62,44 +62,49 @@ impl Monitor for OneLiveHolder {
         claim::ONE_LIVE_HOLDER
     }
 
-    fn start(&self) -> Vec<Hold> {
+    fn initial_state(&self) -> Vec<Hold> {
         Vec::new()
     }
 
-    fn see(&self, holds: &mut Vec<Hold>, seen: &Seen<'_>, _db: &mut Inspect<'_>) -> Remark {
-        if let Some(process) = crashed(seen) {
+    fn observe(
+        &self,
+        holds: &mut Vec<Hold>,
+        observation: &Observation<'_>,
+        _db: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        if let Some(process) = crashed_process(observation) {
             holds.retain(|hold| hold.process != process);
         }
-        let Some(told) = told(seen) else {
-            return Remark::Fine;
+        let Some(event) = row_event(observation) else {
+            return MonitorResult::Ok;
         };
-        let own = |hold: &Hold| hold.process == told.process && hold.id == *told.id;
-        match told.name {
+        let own = |hold: &Hold| hold.process == event.process && hold.id == *event.id;
+        match event.name {
             "claimed" => {
-                let until_micros = told.values.get(2).and_then(Value::as_int);
-                let now = told.values.get(3).and_then(Value::as_int);
-                let runs = |hold: &Hold| match (hold.until_micros, now) {
+                let until_micros = event.values.get(2).and_then(Value::as_int);
+                let now = event.values.get(3).and_then(Value::as_int);
+                let is_unexpired = |hold: &Hold| match (hold.until_micros, now) {
                     (Some(until), Some(now)) => until > now,
                     _ => true,
                 };
-                let other = |hold: &&Hold| hold.id == *told.id && !own(hold) && runs(hold);
+                let other = |hold: &&Hold| hold.id == *event.id && !own(hold) && is_unexpired(hold);
                 let held = holds.iter().any(|hold| other(&hold));
-                holds.retain(|hold| hold.id != *told.id);
+                holds.retain(|hold| hold.id != *event.id);
                 holds.push(Hold {
-                    process: told.process,
-                    id: told.id.clone(),
+                    process: event.process,
+                    id: event.id.clone(),
                     until_micros,
                 });
                 holds.sort_by_cached_key(|hold| (hold.process, hold.id.to_string()));
                 if held {
-                    return Remark::Violated(format!(
+                    return MonitorResult::Violated(format!(
                         "{} claims row {} while somebody else holds it",
-                        seen.name, told.id
+                        observation.name, event.id
                     ));
                 }
             }
             "extended" => {
-                let until = told.values.get(1).and_then(Value::as_int);
+                let until = event.values.get(1).and_then(Value::as_int);
                 for hold in holds.iter_mut().filter(|hold| own(hold)) {
                     hold.until_micros = until;
                 }
@@ -107,7 +112,7 @@ impl Monitor for OneLiveHolder {
             "settled" | "lost" | "left" => holds.retain(|hold| !own(hold)),
             _ => {}
         }
-        Remark::Fine
+        MonitorResult::Ok
     }
 }
 
@@ -123,29 +128,34 @@ impl Monitor for OnlyTheHolderSettles {
         claim::ONLY_THE_HOLDER_SETTLES
     }
 
-    fn start(&self) -> Self::State {
+    fn initial_state(&self) -> Self::State {
         Vec::new()
     }
 
-    fn see(&self, last: &mut Self::State, seen: &Seen<'_>, _db: &mut Inspect<'_>) -> Remark {
-        let Some(told) = told(seen) else {
-            return Remark::Fine;
+    fn observe(
+        &self,
+        last: &mut Self::State,
+        observation: &Observation<'_>,
+        _db: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        let Some(event) = row_event(observation) else {
+            return MonitorResult::Ok;
         };
-        match told.name {
+        match event.name {
             "claimed" => {
-                last.retain(|(id, _)| id != told.id);
-                last.push((told.id.clone(), told.process));
+                last.retain(|(id, _)| id != event.id);
+                last.push((event.id.clone(), event.process));
                 last.sort_by_cached_key(|(id, _)| id.to_string());
-                Remark::Fine
+                MonitorResult::Ok
             }
-            "settled" => match last.iter().find(|(id, _)| id == told.id) {
-                Some((_, holder)) if *holder != told.process => Remark::Violated(format!(
+            "settled" => match last.iter().find(|(id, _)| id == event.id) {
+                Some((_, holder)) if *holder != event.process => MonitorResult::Violated(format!(
                     "{} settles row {}, which somebody else has claimed since",
-                    seen.name, told.id
+                    observation.name, event.id
                 )),
-                _ => Remark::Fine,
+                _ => MonitorResult::Ok,
             },
-            _ => Remark::Fine,
+            _ => MonitorResult::Ok,
         }
     }
 }
@@ -162,24 +172,32 @@ impl Monitor for SettledOnce {
         claim::SETTLED_ONCE
     }
 
-    fn start(&self) -> Vec<Value> {
+    fn initial_state(&self) -> Vec<Value> {
         Vec::new()
     }
 
-    fn see(&self, finished: &mut Vec<Value>, seen: &Seen<'_>, _db: &mut Inspect<'_>) -> Remark {
-        let Some(told) = told(seen).filter(|told| told.name == "settled") else {
-            return Remark::Fine;
+    fn observe(
+        &self,
+        finished: &mut Vec<Value>,
+        observation: &Observation<'_>,
+        _db: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        let Some(event) = row_event(observation).filter(|event| event.name == "settled") else {
+            return MonitorResult::Ok;
         };
-        let kind = told.values.get(1).and_then(Value::as_str);
+        let kind = event.values.get(1).and_then(Value::as_str);
         if !matches!(kind, Some("ack" | "drop" | "dead-letter")) {
-            return Remark::Fine;
+            return MonitorResult::Ok;
         }
-        if finished.contains(told.id) {
-            return Remark::Violated(format!("{} finishes row {} again", seen.name, told.id));
+        if finished.contains(event.id) {
+            return MonitorResult::Violated(format!(
+                "{} finishes row {} again",
+                observation.name, event.id
+            ));
         }
-        finished.push(told.id.clone());
+        finished.push(event.id.clone());
         finished.sort_by_cached_key(Value::to_string);
-        Remark::Fine
+        MonitorResult::Ok
     }
 }
 
@@ -189,11 +207,11 @@ pub struct Deliveries {
     /// Of each row, how often its attempt has been counted.
     counts: Vec<(Value, i64)>,
     /// Crashes and lost connections: each may have hidden one statement that counts.
-    hidden: i64,
+    faults: i64,
 }
 
 impl Deliveries {
-    fn count(&mut self, id: &Value) {
+    fn increment(&mut self, id: &Value) {
         match self.counts.iter_mut().find(|(known, _)| known == id) {
             Some((_, count)) => *count += 1,
             None => self.counts.push((id.clone(), 1)),
@@ -202,27 +220,29 @@ impl Deliveries {
     }
 
     /// Notes faults that may hide a statement.
-    fn note_faults(&mut self, seen: &Seen<'_>) {
-        if let (Choice::Crash(_) | Choice::Lose(..), What::Other | What::Statement { .. }) =
-            (seen.choice, seen.what)
+    fn record_faults(&mut self, observation: &Observation<'_>) {
+        if let (
+            Choice::Crash(_) | Choice::Lose(..),
+            ObservationKind::Other | ObservationKind::Statement { .. },
+        ) = (observation.choice, observation.kind)
         {
-            self.hidden += 1;
+            self.faults += 1;
         }
     }
 
     /// Compares the attempt that a claim read with what was counted.
-    fn compare(&self, told: &Told<'_>, name: &str) -> Remark {
-        let Some(attempt) = told.values.get(1).and_then(Value::as_int) else {
-            return Remark::Fine;
+    fn compare(&self, event: &RowEvent<'_>, name: &str) -> MonitorResult {
+        let Some(attempt) = event.values.get(1).and_then(Value::as_int) else {
+            return MonitorResult::Ok;
         };
-        let count = self.counts.iter().find(|(id, _)| id == told.id);
+        let count = self.counts.iter().find(|(id, _)| id == event.id);
         let expected = count.map_or(1, |(_, count)| count + 1);
-        if (expected..=expected + self.hidden).contains(&attempt) {
-            return Remark::Fine;
+        if (expected..=expected + self.faults).contains(&attempt) {
+            return MonitorResult::Ok;
         }
-        Remark::Violated(format!(
+        MonitorResult::Violated(format!(
             "{name} reads attempt {attempt} of row {}, delivery {expected}",
-            told.id
+            event.id
         ))
     }
 }
@@ -238,18 +258,23 @@ impl Monitor for EveryClaimCounts {
         claim::ATTEMPTS_ARE_COUNTED
     }
 
-    fn start(&self) -> Deliveries {
+    fn initial_state(&self) -> Deliveries {
         Deliveries::default()
     }
 
-    fn see(&self, state: &mut Deliveries, seen: &Seen<'_>, _db: &mut Inspect<'_>) -> Remark {
-        state.note_faults(seen);
-        let Some(told) = told(seen).filter(|told| told.name == "claimed") else {
-            return Remark::Fine;
+    fn observe(
+        &self,
+        state: &mut Deliveries,
+        observation: &Observation<'_>,
+        _db: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        state.record_faults(observation);
+        let Some(event) = row_event(observation).filter(|event| event.name == "claimed") else {
+            return MonitorResult::Ok;
         };
-        let remark = state.compare(&told, seen.name);
-        state.count(told.id);
-        remark
+        let result = state.compare(&event, observation.name);
+        state.increment(event.id);
+        result
     }
 }
 
@@ -264,30 +289,35 @@ impl Monitor for EveryRetryCounts {
         claim::ATTEMPTS_ARE_COUNTED
     }
 
-    fn start(&self) -> Deliveries {
+    fn initial_state(&self) -> Deliveries {
         Deliveries::default()
     }
 
-    fn see(&self, state: &mut Deliveries, seen: &Seen<'_>, _db: &mut Inspect<'_>) -> Remark {
-        state.note_faults(seen);
-        let Some(told) = told(seen) else {
-            return Remark::Fine;
+    fn observe(
+        &self,
+        state: &mut Deliveries,
+        observation: &Observation<'_>,
+        _db: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        state.record_faults(observation);
+        let Some(event) = row_event(observation) else {
+            return MonitorResult::Ok;
         };
-        match (told.name, told.values.get(1).and_then(Value::as_str)) {
-            ("claimed", _) => state.compare(&told, seen.name),
+        match (event.name, event.values.get(1).and_then(Value::as_str)) {
+            ("claimed", _) => state.compare(&event, observation.name),
             ("settled", Some("retry" | "retry-after")) => {
-                state.count(told.id);
-                Remark::Fine
+                state.increment(event.id);
+                MonitorResult::Ok
             }
-            _ => Remark::Fine,
+            _ => MonitorResult::Ok,
         }
     }
 }
 
 /// What a process that tells without naming a row told: its name.
-fn announced<'a>(seen: &Seen<'a>) -> Option<(ProcessId, &'a str)> {
-    match seen.what {
-        What::Note { name, .. } => Some((seen.process?, name)),
+fn event_name<'a>(observation: &Observation<'a>) -> Option<(ProcessId, &'a str)> {
+    match observation.kind {
+        ObservationKind::Emitted { name, .. } => Some((observation.process?, name)),
         _ => None,
     }
 }
@@ -305,38 +335,43 @@ impl Monitor for OneWriter {
         guarded::ONE_WRITER
     }
 
-    fn start(&self) -> Vec<ProcessId> {
+    fn initial_state(&self) -> Vec<ProcessId> {
         Vec::new()
     }
 
-    fn see(&self, inside: &mut Self::State, seen: &Seen<'_>, _db: &mut Inspect<'_>) -> Remark {
-        if let Some(process) = crashed(seen) {
+    fn observe(
+        &self,
+        inside: &mut Self::State,
+        observation: &Observation<'_>,
+        _db: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        if let Some(process) = crashed_process(observation) {
             inside.retain(|other| *other != process);
         }
-        match announced(seen) {
+        match event_name(observation) {
             Some((process, "guarded")) => {
                 inside.push(process);
                 inside.sort();
                 if inside.len() > 1 {
-                    return Remark::Violated(format!(
+                    return MonitorResult::Violated(format!(
                         "{} has the guard while somebody else works under it",
-                        seen.name
+                        observation.name
                     ));
                 }
             }
             Some((process, "unguarded")) => inside.retain(|other| *other != process),
             _ => {}
         }
-        Remark::Fine
+        MonitorResult::Ok
     }
 }
 
 /// A run that reports success was not overlapped by another holder of the guard: whoever lost it on
 /// the way does not succeed.
 #[derive(Clone, Copy, Debug)]
-pub struct SuccessWasAlone;
+pub struct SuccessIsExclusive;
 
-impl Monitor for SuccessWasAlone {
+impl Monitor for SuccessIsExclusive {
     /// Who is inside, and whether somebody else came in since.
     type State = Vec<(ProcessId, bool)>;
 
@@ -344,15 +379,20 @@ impl Monitor for SuccessWasAlone {
         guarded::SUCCESS_WAS_ALONE
     }
 
-    fn start(&self) -> Self::State {
+    fn initial_state(&self) -> Self::State {
         Vec::new()
     }
 
-    fn see(&self, inside: &mut Self::State, seen: &Seen<'_>, _db: &mut Inspect<'_>) -> Remark {
-        if let Some(process) = crashed(seen) {
+    fn observe(
+        &self,
+        inside: &mut Self::State,
+        observation: &Observation<'_>,
+        _db: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        if let Some(process) = crashed_process(observation) {
             inside.retain(|(other, _)| *other != process);
         }
-        match announced(seen) {
+        match event_name(observation) {
             Some((process, "guarded")) => {
                 for (_, overlapped) in inside.iter_mut() {
                     *overlapped = true;
@@ -361,14 +401,14 @@ impl Monitor for SuccessWasAlone {
                 inside.sort();
             }
             Some((process, "success")) if inside.contains(&(process, true)) => {
-                return Remark::Violated(format!(
+                return MonitorResult::Violated(format!(
                     "{} reports success, and somebody else had the guard meanwhile",
-                    seen.name
+                    observation.name
                 ));
             }
             Some((process, "unguarded")) => inside.retain(|(other, _)| *other != process),
             _ => {}
         }
-        Remark::Fine
+        MonitorResult::Ok
     }
 }

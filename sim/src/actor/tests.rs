@@ -7,7 +7,7 @@ use rowlock_model::Value;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 
 use super::rules::{EveryClaimCounts, OneLiveHolder, OnlyTheHolderSettles, SettledOnce};
-use rowlock_explorer::{Inspect, Monitor, Remark, Seen, What};
+use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
 
 fn error(actor: &str, params: &[(&str, Value)]) -> String {
     let params: BTreeMap<Arc<str>, Value> = params
@@ -51,13 +51,17 @@ fn parameters_are_checked() {
 }
 
 /// These rules ask no database.
-fn see<M: Monitor>(monitor: &M, state: &mut M::State, seen: &Seen<'_>) -> Remark {
+fn observe<M: Monitor>(
+    monitor: &M,
+    state: &mut M::State,
+    observation: &Observation<'_>,
+) -> MonitorResult {
     let mut none = |sql: &str, _: &[Value]| panic!("asked: {sql}");
-    monitor.see(state, seen, &mut Inspect::new(&mut none))
+    monitor.observe(state, observation, &mut CommittedState::new(&mut none))
 }
 
 /// What process `process` tells, as a monitor sees it.
-fn tell<M: Monitor>(
+fn emit<M: Monitor>(
     monitor: &M,
     state: &mut M::State,
     process: u8,
@@ -68,33 +72,36 @@ fn tell<M: Monitor>(
     if name == "settled" {
         values.push("ack".into());
     }
-    let seen = Seen {
+    let observation = Observation {
         choice: Choice::Step(ProcessId(process), RequestId(0)),
         process: Some(ProcessId(process)),
         name: "worker",
-        what: What::Note {
+        kind: ObservationKind::Emitted {
             name,
             values: &values,
         },
     };
-    matches!(see(monitor, state, &seen), Remark::Violated(_))
+    matches!(
+        observe(monitor, state, &observation),
+        MonitorResult::Violated(_)
+    )
 }
 
 fn crash<M: Monitor>(monitor: &M, state: &mut M::State, process: u8) {
-    let seen = Seen {
+    let observation = Observation {
         choice: Choice::Crash(ProcessId(process)),
         process: Some(ProcessId(process)),
         name: "worker",
-        what: What::Other,
+        kind: ObservationKind::Other,
     };
-    assert_eq!(see(monitor, state, &seen), Remark::Fine);
+    assert_eq!(observe(monitor, state, &observation), MonitorResult::Ok);
 }
 
 #[test]
-fn a_row_is_held_until_its_lease_ends_or_its_holder_does() {
+fn row_is_held_until_lease_expires_or_holder_crashes() {
     // Row 7, attempt, end of the lease, clock of the claimer.
     let claim = |state: &mut _, process, until, now| {
-        tell(
+        emit(
             &OneLiveHolder,
             state,
             process,
@@ -102,17 +109,17 @@ fn a_row_is_held_until_its_lease_ends_or_its_holder_does() {
             &[7, 1, until, now],
         )
     };
-    let mut held = OneLiveHolder.start();
+    let mut held = OneLiveHolder.initial_state();
     assert!(!claim(&mut held, 0, 30, 0));
     for end in ["settled", "lost", "left"] {
         let mut state = held.clone();
-        assert!(!tell(&OneLiveHolder, &mut state, 0, end, &[7]));
+        assert!(!emit(&OneLiveHolder, &mut state, 0, end, &[7]));
         assert!(!claim(&mut state, 1, 60, 10), "{end}");
     }
     assert!(claim(&mut held.clone(), 1, 60, 29));
     assert!(!claim(&mut held.clone(), 1, 60, 30), "the lease has ended");
     let mut extended = held.clone();
-    assert!(!tell(
+    assert!(!emit(
         &OneLiveHolder,
         &mut extended,
         0,
@@ -125,23 +132,23 @@ fn a_row_is_held_until_its_lease_ends_or_its_holder_does() {
 }
 
 #[test]
-fn a_settlement_is_the_last_claimers() {
-    let (rule, mut state) = (OnlyTheHolderSettles, OnlyTheHolderSettles.start());
-    assert!(!tell(&rule, &mut state, 0, "claimed", &[7, 1]));
-    assert!(!tell(&rule, &mut state, 1, "claimed", &[7, 2]));
-    assert!(tell(&rule, &mut state.clone(), 0, "settled", &[7]));
-    assert!(!tell(&rule, &mut state, 1, "settled", &[7]));
+fn only_last_claimer_may_settle() {
+    let (rule, mut state) = (OnlyTheHolderSettles, OnlyTheHolderSettles.initial_state());
+    assert!(!emit(&rule, &mut state, 0, "claimed", &[7, 1]));
+    assert!(!emit(&rule, &mut state, 1, "claimed", &[7, 2]));
+    assert!(emit(&rule, &mut state.clone(), 0, "settled", &[7]));
+    assert!(!emit(&rule, &mut state, 1, "settled", &[7]));
 }
 
 #[test]
-fn finished_and_counted_once() {
-    let mut state = SettledOnce.start();
-    assert!(!tell(&SettledOnce, &mut state, 0, "settled", &[7]));
-    assert!(!tell(&SettledOnce, &mut state, 0, "settled", &[8]));
-    assert!(tell(&SettledOnce, &mut state, 1, "settled", &[7]));
+fn rows_are_finished_and_counted_once() {
+    let mut state = SettledOnce.initial_state();
+    assert!(!emit(&SettledOnce, &mut state, 0, "settled", &[7]));
+    assert!(!emit(&SettledOnce, &mut state, 0, "settled", &[8]));
+    assert!(emit(&SettledOnce, &mut state, 1, "settled", &[7]));
 
-    let mut state = EveryClaimCounts.start();
-    assert!(!tell(&EveryClaimCounts, &mut state, 0, "claimed", &[7, 1]));
-    assert!(!tell(&EveryClaimCounts, &mut state, 1, "claimed", &[7, 2]));
-    assert!(tell(&EveryClaimCounts, &mut state, 1, "claimed", &[8, 2]));
+    let mut state = EveryClaimCounts.initial_state();
+    assert!(!emit(&EveryClaimCounts, &mut state, 0, "claimed", &[7, 1]));
+    assert!(!emit(&EveryClaimCounts, &mut state, 1, "claimed", &[7, 2]));
+    assert!(emit(&EveryClaimCounts, &mut state, 1, "claimed", &[8, 2]));
 }

@@ -15,12 +15,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_claims::retry::{Mutation, RetryPolicy, Stop, Watched, Work, transaction};
+use rowlock_claims::retry::{
+    BodyError, Mutation, RetryPolicy, TrackedSession, TransactionBody, transaction,
+};
 use rowlock_model::{DbError, Host, Session, Value};
 use rowlock_scenarios::sql_text;
 
 use super::ActorError;
-use super::params::{Params, wrong};
+use super::params::{Params, invalid_param};
 use rowlock_explorer::{ProcessSpec, Worker};
 
 /// What an actor of this kind was told.
@@ -41,13 +43,13 @@ struct NoSession;
 pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpec, ActorError> {
     let sql = params.text("sql")?.unwrap_or_default();
     if sql.trim().is_empty() {
-        return Err(wrong("sql", "statements, with `;` between them"));
+        return Err(invalid_param("sql", "statements, with `;` between them"));
     }
     let config = Config {
         sql: sql.into(),
         best_effort: params.flag("best_effort", false)?,
         attempts: params.number("attempts", 10)?,
-        mutation: params.word("mutation", &Mutation::NAMED)?,
+        mutation: params.keyword("mutation", &Mutation::NAMED)?,
         stored: params.text("stored")?.map(Arc::from),
     };
     Ok(ProcessSpec::new(label, move |worker| {
@@ -58,16 +60,16 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
 /// The statements, each once.
 struct Statements<'a>(&'a Config);
 
-impl<S: Session> Work<S> for Statements<'_> {
+impl<S: Session> TransactionBody<S> for Statements<'_> {
     type Output = ();
-    type Refusal = ();
+    type Error = ();
 
     fn reset(&mut self) {}
 
-    async fn run(&mut self, session: &mut Watched<'_, S>) -> Result<(), Stop<()>> {
+    async fn run(&mut self, session: &mut TrackedSession<'_, S>) -> Result<(), BodyError<()>> {
         let Config { sql, .. } = self.0;
         for range in sql_text::statements(sql, session.dialect()) {
-            let result: Result<_, DbError> = session.exec(&sql[range], &[]).await;
+            let result: Result<_, DbError> = session.execute(&sql[range], &[]).await;
             if !self.0.best_effort {
                 result?;
             }
@@ -82,15 +84,15 @@ async fn run(worker: Worker, config: Config) -> Result<(), NoSession> {
     let mut session = sessions.into_iter().next().ok_or(NoSession)?;
     let policy = RetryPolicy {
         attempts: config.attempts,
-        first_pause: Duration::ZERO,
-        longest_pause: Duration::ZERO,
+        initial_backoff: Duration::ZERO,
+        max_backoff: Duration::ZERO,
         mutation: config.mutation,
-        ..RetryPolicy::on(session.dialect())
+        ..RetryPolicy::for_dialect(session.dialect())
     };
     let mut work = Statements(&config);
     let result = transaction(&host, &mut session, &policy, None, &mut work).await;
     if let (Ok(()), Some(stored)) = (result, &config.stored) {
-        host.note("committed", &[Value::Text(Arc::clone(stored))]);
+        host.emit("committed", &[Value::Text(Arc::clone(stored))]);
     }
     Ok(())
 }

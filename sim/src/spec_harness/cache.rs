@@ -9,17 +9,17 @@
 //! can see numbers of transactions or objects see that they grow; then no state is found again.
 
 use rowlock_model::Notice;
-use rowlock_scenarios::spec::Seat;
+use rowlock_scenarios::spec::ConnectionIndex;
 
-use super::SimBench;
-use rowlock_engine::database::{Answer, Backtrack, Mark};
+use super::SimSpecHarness;
+use rowlock_engine::database::{Backtrack, Mark, Response};
 
 /// A message and its answer.
 #[derive(Clone, Debug)]
 struct Exchange {
-    seat: Seat,
+    seat: ConnectionIndex,
     sql: Box<str>,
-    answer: Answer,
+    response: Response,
     notices: Vec<Notice>,
     /// Where the server was afterwards.
     after: Mark,
@@ -27,7 +27,7 @@ struct Exchange {
 
 /// The beginning of the last permutation that was worked on.
 #[derive(Clone, Debug)]
-struct Beginning {
+struct Prefix {
     fingerprint: u128,
     at: Mark,
     /// What it began with.
@@ -36,32 +36,32 @@ struct Beginning {
 
 /// What a bench remembers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Memory {
-    beginning: Option<Beginning>,
+pub(super) struct PrefixCache {
+    prefix: Option<Prefix>,
     /// Answering from memory: how many exchanges were repeated so far.
-    repeated: Option<usize>,
+    replayed: Option<usize>,
     /// All that was sent in this permutation is remembered.
-    is_calm: bool,
+    is_recording: bool,
 }
 
-impl SimBench {
+impl SimSpecHarness {
     /// A permutation begins.
     pub(super) fn begin_permutation(&mut self, more: bool) {
-        self.memory.repeated = None;
-        self.memory.is_calm = false;
-        let known = self.memory.beginning.as_ref();
+        self.cache.replayed = None;
+        self.cache.is_recording = false;
+        let known = self.cache.prefix.as_ref();
         if known.is_none() && !more {
             return;
         }
         let fingerprint = self.db.fingerprint();
         if known.is_some_and(|known| known.fingerprint == fingerprint) {
-            self.memory.repeated = Some(0);
+            self.cache.replayed = Some(0);
             return;
         }
-        self.memory.beginning = None;
+        self.cache.prefix = None;
         if more {
-            self.memory.is_calm = true;
-            self.memory.beginning = Some(Beginning {
+            self.cache.is_recording = true;
+            self.cache.prefix = Some(Prefix {
                 fingerprint,
                 at: self.db.mark(),
                 exchanges: Vec::new(),
@@ -71,52 +71,60 @@ impl SimBench {
 
     /// Answers a message from memory, if it can. If it was answering from memory and cannot any more,
     /// the server goes back to where it was after the last exchange that was repeated.
-    pub(super) fn recall(&mut self, seat: Seat, sql: &str) -> bool {
-        let (Some(repeated), Some(beginning)) = (self.memory.repeated, &mut self.memory.beginning)
-        else {
+    pub(super) fn replay_cached(&mut self, seat: ConnectionIndex, sql: &str) -> bool {
+        let (Some(replayed), Some(prefix)) = (self.cache.replayed, &mut self.cache.prefix) else {
             return false;
         };
-        let next = beginning.exchanges.get(repeated);
+        let next = prefix.exchanges.get(replayed);
         if let Some(past) = next.filter(|past| past.seat == seat && *past.sql == *sql) {
-            let place = &mut self.places[seat];
-            place.answer = Some(past.answer.clone());
-            place.notices.extend_from_slice(&past.notices);
-            self.memory.repeated = Some(repeated + 1);
+            let connection = &mut self.connections[seat];
+            connection.response = Some(past.response.clone());
+            connection.notices.extend_from_slice(&past.notices);
+            self.cache.replayed = Some(replayed + 1);
             return true;
         }
-        beginning.exchanges.truncate(repeated);
-        let last = beginning.exchanges.last();
-        self.db
-            .undo_to(last.map_or(beginning.at, |past| past.after));
+        prefix.exchanges.truncate(replayed);
+        let last = prefix.exchanges.last();
+        self.db.undo_to(last.map_or(prefix.at, |past| past.after));
         self.waiting.clear();
         self.checked.clear();
-        self.memory.repeated = None;
-        self.memory.is_calm = true;
+        self.cache.replayed = None;
+        self.cache.is_recording = true;
         false
     }
 
     /// Remembers an exchange if it was calm. `before`: how many notices of the connection were there
     /// before it.
-    pub(super) fn remember(&mut self, seat: Seat, sql: &str, before: usize) {
-        if !self.memory.is_calm {
+    pub(super) fn cache_exchange(&mut self, seat: ConnectionIndex, sql: &str, before: usize) {
+        if !self.cache.is_recording {
             return;
         }
-        let others = self.places.iter().enumerate().filter(|(at, _)| *at != seat);
-        let is_calm = self.waiting.is_empty()
+        let others = self
+            .connections
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| *at != seat);
+        let is_cacheable = self.waiting.is_empty()
             && !self.db.has_notifications()
-            && others.into_iter().all(|(_, place)| !place.running);
-        let place = &self.places[seat];
-        let (true, Some(answer), Some(beginning)) =
-            (is_calm, &place.answer, &mut self.memory.beginning)
+            && others
+                .into_iter()
+                .all(|(_, connection)| !connection.running);
+        let connection = &self.connections[seat];
+        let (true, Some(response), Some(prefix)) =
+            (is_cacheable, &connection.response, &mut self.cache.prefix)
         else {
-            self.memory.is_calm = false;
+            self.cache.is_recording = false;
             return;
         };
-        beginning.exchanges.push(Exchange {
+        prefix.exchanges.push(Exchange {
             seat,
             sql: sql.into(),
-            answer: answer.clone(),
-            notices: place.notices.get(before..).unwrap_or_default().to_vec(),
+            response: response.clone(),
+            notices: connection
+                .notices
+                .get(before..)
+                .unwrap_or_default()
+                .to_vec(),
             after: self.db.mark(),
         });
     }
@@ -125,61 +133,65 @@ impl SimBench {
 #[cfg(test)]
 mod tests {
     use rowlock_scenarios::Source;
-    use rowlock_scenarios::harness::StageError;
-    use rowlock_scenarios::spec::{Bench, Notification, Rest, Results, Spec, run};
+    use rowlock_scenarios::harness::HarnessError;
+    use rowlock_scenarios::spec::{Notification, QueryStatus, Results, Spec, SpecHarness, run};
 
     use super::*;
 
     /// A bench that is never told that a permutation begins, so that it does everything itself.
-    struct Forgetful(SimBench);
+    struct Uncached(SimSpecHarness);
 
-    impl Bench for Forgetful {
-        fn open(&mut self, names: &[String]) -> Result<(), StageError> {
+    impl SpecHarness for Uncached {
+        fn open(&mut self, names: &[String]) -> Result<(), HarnessError> {
             self.0.open(names)
         }
 
-        fn send(&mut self, seat: Seat, sql: &str) -> Result<(), StageError> {
+        fn send(&mut self, seat: ConnectionIndex, sql: &str) -> Result<(), HarnessError> {
             self.0.send(seat, sql)
         }
 
-        fn wait(&mut self, seat: Seat, patient: bool) -> Result<Rest, StageError> {
+        fn wait(
+            &mut self,
+            seat: ConnectionIndex,
+            patient: bool,
+        ) -> Result<QueryStatus, HarnessError> {
             self.0.wait(seat, patient)
         }
 
-        fn results(&mut self, seat: Seat) -> Result<Results, StageError> {
+        fn results(&mut self, seat: ConnectionIndex) -> Result<Results, HarnessError> {
             self.0.results(seat)
         }
 
-        fn notices(&mut self, seat: Seat) -> Vec<Notice> {
+        fn notices(&mut self, seat: ConnectionIndex) -> Vec<Notice> {
             self.0.notices(seat)
         }
 
-        fn notifications(&mut self, seat: Seat) -> Vec<Notification> {
+        fn notifications(&mut self, seat: ConnectionIndex) -> Vec<Notification> {
             self.0.notifications(seat)
         }
     }
 
-    fn outputs(text: &str, bench: &mut dyn Bench) -> Vec<String> {
+    fn outputs(text: &str, bench: &mut dyn SpecHarness) -> Vec<String> {
         let spec = Spec::parse(&Source::new("test.spec", text)).expect("a spec");
         let mut outputs = Vec::new();
-        let each = |run: rowlock_scenarios::spec::Run| outputs.push(run.output);
+        let each = |run: rowlock_scenarios::spec::PermutationResult| outputs.push(run.output);
         run(&spec, "test", bench, |_| true, each).expect("it runs");
         outputs
     }
 
     /// Runs a spec with and without memory; gives how many exchanges are remembered at the end.
-    fn same(text: &str) -> usize {
-        let mut bench = SimBench::new(None);
-        let remembered = outputs(text, &mut bench);
-        let worked_out = outputs(text, &mut Forgetful(SimBench::new(None)));
-        assert_eq!(remembered, worked_out);
-        let beginning = bench.memory.beginning;
-        beginning.map_or(0, |beginning| beginning.exchanges.len())
+    fn assert_cache_is_transparent(text: &str) -> usize {
+        let mut bench = SimSpecHarness::new(None);
+        let cached = outputs(text, &mut bench);
+        let uncached = outputs(text, &mut Uncached(SimSpecHarness::new(None)));
+        assert_eq!(cached, uncached);
+        let prefix = bench.cache.prefix;
+        prefix.map_or(0, |prefix| prefix.exchanges.len())
     }
 
     #[test]
-    fn every_order_of_waits_is_as_without_memory() {
-        let kept = same(
+    fn cache_preserves_output_for_all_wait_orders() {
+        let kept = assert_cache_is_transparent(
             "setup { CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0); }
              teardown { DROP TABLE t; }
              session a
@@ -196,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_permutation_leaves_behind_the_next_one_meets() {
+    fn state_carries_over_between_permutations() {
         // The setting of `a` stays, so the second begins in another state than the first; rows of
         // `kept` stay, so that no state is found again.
         let spec = "setup { CREATE TABLE IF NOT EXISTS kept (n int); }
@@ -208,12 +220,12 @@ mod tests {
              permutation a1 b1
              permutation b1 a1
              permutation a1";
-        same(spec);
+        assert_cache_is_transparent(spec);
     }
 
     #[test]
-    fn notices_are_told_again() {
-        same(
+    fn cached_notices_are_replayed() {
+        assert_cache_is_transparent(
             "setup { DROP TABLE IF EXISTS nothing; }
              session a
              setup { DROP TABLE IF EXISTS nothing; }

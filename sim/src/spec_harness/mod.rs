@@ -9,87 +9,89 @@ use std::collections::BTreeSet;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::value::civil;
-use rowlock_model::{Batch, DbError, ErrorClass, Isolation, Notice, Reply, Value};
-use rowlock_scenarios::harness::StageError;
-use rowlock_scenarios::spec::{Bench, Notification, Refusal, Rest, Results, Seat, Table};
+use rowlock_model::{BatchResult, DbError, ErrorClass, Isolation, Notice, QueryResult, Value};
+use rowlock_scenarios::harness::HarnessError;
+use rowlock_scenarios::spec::{
+    ConnectionIndex, ErrorReport, Notification, QueryStatus, Results, SpecHarness, Table,
+};
 
-use self::cache::Memory;
-use rowlock_engine::database::{Answer, Database, Internal, Progress, Request};
+use self::cache::PrefixCache;
+use rowlock_engine::database::{Database, Progress, Request, Response, ServerEvent};
 use rowlock_postgres::{DeadlockTimer, Message, Postgres, pid};
 
 /// A connection.
 #[derive(Clone, Debug)]
-struct Place {
+struct Connection {
     session: SessionId,
     running: bool,
-    answer: Option<Answer>,
+    response: Option<Response>,
     notices: Vec<Notice>,
 }
 
 /// A bench over a simulated PostgreSQL.
 #[derive(Debug, Default)]
-pub struct SimBench {
+pub struct SimSpecHarness {
     db: Postgres,
     isolation: Option<Isolation>,
-    places: Vec<Place>,
+    connections: Vec<Connection>,
     /// Sessions that wait, longest first.
     waiting: Vec<SessionId>,
     /// Waits in which the deadlock check was made already.
     checked: BTreeSet<(SessionId, u64)>,
     /// What earlier permutations were answered.
-    memory: Memory,
+    cache: PrefixCache,
 }
 
 /// What time brings next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Next {
+enum TimerKind {
     /// A deadlock check; of several at one time, the earliest wait's.
-    Check(u64, SessionId),
+    DeadlockCheck(u64, SessionId),
     /// Any other timer.
-    Clock,
+    Other,
 }
 
-fn failure(message: impl Into<String>) -> StageError {
-    StageError {
+fn failure(message: impl Into<String>) -> HarnessError {
+    HarnessError {
         message: message.into(),
     }
 }
 
-impl SimBench {
+impl SimSpecHarness {
     /// A bench on which sessions have this default isolation level; the server's if `None`.
-    pub fn new(isolation: Option<Isolation>) -> SimBench {
-        SimBench {
+    pub fn new(isolation: Option<Isolation>) -> SimSpecHarness {
+        SimSpecHarness {
             isolation,
-            ..SimBench::default()
+            ..SimSpecHarness::default()
         }
     }
 
-    fn take(&mut self, session: SessionId, progress: Progress) {
+    fn handle_progress(&mut self, session: SessionId, progress: Progress) {
         match progress {
-            Progress::Waits | Progress::Pauses => {
+            Progress::Blocked | Progress::Paused => {
                 if !self.waiting.contains(&session) {
                     self.waiting.push(session);
                 }
             }
-            Progress::Done(answer) => {
+            Progress::Done(response) => {
                 self.waiting.retain(|other| *other != session);
-                if let Some(place) = self.places.iter_mut().find(|p| p.session == session) {
+                if let Some(place) = self.connections.iter_mut().find(|p| p.session == session) {
                     // A timer may end an idle session: its next query is told.
                     if std::mem::take(&mut place.running) {
-                        place.answer = Some(answer);
+                        place.response = Some(response);
                     }
                 }
             }
         }
-        let told = self.db.take_notices(session);
-        if let Some(place) = self.places.iter_mut().find(|p| p.session == session) {
-            place.notices.extend(told);
+        let notices = self.db.take_notices(session);
+        if let Some(place) = self.connections.iter_mut().find(|p| p.session == session) {
+            place.notices.extend(notices);
         }
     }
 
     /// Lets sessions go on until each is idle or waits: timers that are due first, then who has
     /// waited longest.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         loop {
             let mut pending = Vec::new();
             self.db.pending(&mut pending);
@@ -97,25 +99,27 @@ impl SimBench {
             let next = pending
                 .into_iter()
                 .filter_map(|internal| match internal {
-                    Internal::Expire(s) => Some((0, None, s, internal)),
-                    Internal::Resume(s) => Some((1, place(s), s, internal)),
-                    Internal::Deadlock(_) | Internal::Continue(_) | Internal::Route(..) => None,
+                    ServerEvent::Expire(s) => Some((0, None, s, internal)),
+                    ServerEvent::Resume(s) => Some((1, place(s), s, internal)),
+                    ServerEvent::Deadlock(_)
+                    | ServerEvent::Continue(_)
+                    | ServerEvent::Route(..) => None,
                 })
                 .min();
             let Some((_, _, session, internal)) = next else {
                 return;
             };
-            let progress = self.db.internal(internal);
-            self.take(session, progress);
+            let progress = self.db.apply_event(internal);
+            self.handle_progress(session, progress);
         }
     }
 
     /// Moves time on to the next timer and lets it go off. `false` if there is none.
-    fn pass_time(&mut self) -> bool {
+    fn fire_next_timer(&mut self) -> bool {
         let now = self.db.now_micros();
         let mut clock = Vec::new();
-        self.db.timers_ahead(&mut clock);
-        let clock = clock.into_iter().map(|at| (at, Next::Clock));
+        self.db.upcoming_timers(&mut clock);
+        let clock = clock.into_iter().map(|at| (at, TimerKind::Other));
         let checks: Vec<DeadlockTimer> = self.db.deadlock_timers();
         let checks = checks
             .into_iter()
@@ -123,173 +127,180 @@ impl SimBench {
             .map(|check| {
                 (
                     check.at_micros.max(now),
-                    Next::Check(check.wait, check.session),
+                    TimerKind::DeadlockCheck(check.wait, check.session),
                 )
             });
         let Some((at, next)) = clock.chain(checks).min() else {
             return false;
         };
         self.db.set_now_micros(at);
-        if let Next::Check(wait, session) = next {
+        if let TimerKind::DeadlockCheck(wait, session) = next {
             self.checked.insert((session, wait));
             let mut pending = Vec::new();
             self.db.pending(&mut pending);
-            let found = Internal::Deadlock(session);
+            let found = ServerEvent::Deadlock(session);
             if pending.contains(&found) {
-                let progress = self.db.internal(found);
-                self.take(session, progress);
+                let progress = self.db.apply_event(found);
+                self.handle_progress(session, progress);
             }
         }
-        self.settle();
+        self.run_until_idle();
         true
     }
 
     /// Whether another session under test blocks this one.
     fn is_blocked(&self, session: SessionId) -> bool {
-        let tested = |other: &SessionId| self.places[1..].iter().any(|p| p.session == *other);
+        let tested = |other: &SessionId| self.connections[1..].iter().any(|p| p.session == *other);
         let waits = self.db.waits();
         let mut waits = waits.iter().filter(|wait| wait.session == session);
         waits.any(|wait| !wait.granted && wait.blockers.iter().any(tested))
     }
 }
 
-impl Bench for SimBench {
-    fn announce(&mut self, sql: &str) {
+impl SpecHarness for SimSpecHarness {
+    fn declare_sql(&mut self, sql: &str) {
         self.db.expect_text(sql);
     }
 
-    fn open(&mut self, names: &[String]) -> Result<(), StageError> {
-        *self = SimBench::new(self.isolation);
+    fn open(&mut self, names: &[String]) -> Result<(), HarnessError> {
+        *self = SimSpecHarness::new(self.isolation);
         self.db.keep_notices();
         for name in names {
             let session = self.db.connect_client(self.isolation, name);
-            self.places.push(Place {
+            self.connections.push(Connection {
                 session,
                 running: false,
-                answer: None,
+                response: None,
                 notices: Vec::new(),
             });
         }
         Ok(())
     }
 
-    fn begin(&mut self, more: bool) {
+    fn begin_permutation(&mut self, more: bool) {
         self.begin_permutation(more);
     }
 
-    fn send(&mut self, seat: Seat, sql: &str) -> Result<(), StageError> {
-        if self.places[seat].running || self.places[seat].answer.is_some() {
+    fn send(&mut self, seat: ConnectionIndex, sql: &str) -> Result<(), HarnessError> {
+        if self.connections[seat].running || self.connections[seat].response.is_some() {
             return Err(failure(format!("connection {seat} is busy")));
         }
-        if self.recall(seat, sql) {
+        if self.replay_cached(seat, sql) {
             return Ok(());
         }
-        let place = &mut self.places[seat];
+        let place = &mut self.connections[seat];
         place.running = true;
         let before = place.notices.len();
         let session = place.session;
         let progress = self.db.submit(session, &Request::Batch(sql.into()));
-        self.take(session, progress);
-        self.settle();
-        self.remember(seat, sql, before);
+        self.handle_progress(session, progress);
+        self.run_until_idle();
+        self.cache_exchange(seat, sql, before);
         Ok(())
     }
 
-    fn wait(&mut self, seat: Seat, patient: bool) -> Result<Rest, StageError> {
-        let session = self.places[seat].session;
+    fn wait(
+        &mut self,
+        seat: ConnectionIndex,
+        until_finished: bool,
+    ) -> Result<QueryStatus, HarnessError> {
+        let session = self.connections[seat].session;
         loop {
-            if self.places[seat].answer.is_some() {
-                return Ok(Rest::Finished);
+            if self.connections[seat].response.is_some() {
+                return Ok(QueryStatus::Finished);
             }
-            if !patient && self.is_blocked(session) {
-                return Ok(Rest::Blocked);
+            if !until_finished && self.is_blocked(session) {
+                return Ok(QueryStatus::Blocked);
             }
-            if !self.pass_time() {
-                return Ok(Rest::Stuck("waits for ever".to_owned()));
+            if !self.fire_next_timer() {
+                return Ok(QueryStatus::Stuck("waits for ever".to_owned()));
             }
         }
     }
 
-    fn results(&mut self, seat: Seat) -> Result<Results, StageError> {
-        match self.places[seat].answer.take() {
-            Some(Answer::Batch(Ok(batch))) => Ok(results(batch)),
-            Some(Answer::Batch(Err(error)) | Answer::Exec(Err(error))) => Ok(Results {
+    fn results(&mut self, seat: ConnectionIndex) -> Result<Results, HarnessError> {
+        match self.connections[seat].response.take() {
+            Some(Response::Batch(Ok(batch))) => Ok(results(batch)),
+            Some(Response::Batch(Err(error)) | Response::Exec(Err(error))) => Ok(Results {
                 tables: Vec::new(),
-                error: Some(refusal(&error, "FATAL")),
+                error: Some(error_report(&error, "FATAL")),
             }),
-            Some(Answer::Exec(Ok(_))) | None => Err(failure("there is no answer")),
+            Some(Response::Exec(Ok(_))) | None => Err(failure("there is no answer")),
         }
     }
 
-    fn notices(&mut self, seat: Seat) -> Vec<Notice> {
-        std::mem::take(&mut self.places[seat].notices)
+    fn notices(&mut self, seat: ConnectionIndex) -> Vec<Notice> {
+        std::mem::take(&mut self.connections[seat].notices)
     }
 
-    fn notifications(&mut self, seat: Seat) -> Vec<Notification> {
-        let heard = self.db.take_notifications(self.places[seat].session);
-        let seat_of = |session| self.places.iter().position(|p| p.session == session);
+    fn notifications(&mut self, seat: ConnectionIndex) -> Vec<Notification> {
+        let received = self.db.take_notifications(self.connections[seat].session);
+        let seat_of = |session| self.connections.iter().position(|p| p.session == session);
         let notification = |message: Message| Notification {
             channel: message.channel.to_string(),
             payload: message.payload.to_string(),
             from: seat_of(message.from).ok_or_else(|| pid(message.from)),
         };
-        heard.into_iter().map(notification).collect()
+        received.into_iter().map(notification).collect()
     }
 }
 
-fn results(batch: Batch) -> Results {
+fn results(batch: BatchResult) -> Results {
     let mut tables = Vec::new();
-    let mut error = batch.error.as_ref().map(|error| refusal(error, "ERROR"));
+    let mut error = batch
+        .error
+        .as_ref()
+        .map(|error| error_report(error, "ERROR"));
     for reply in batch.replies.iter().filter(|r| !r.columns.is_empty()) {
         match table(reply) {
             Ok(table) => tables.push(table),
-            Err(unsupported) => error = Some(refusal(&unsupported, "ERROR")),
+            Err(unsupported) => error = Some(error_report(&unsupported, "ERROR")),
         }
     }
     Results { tables, error }
 }
 
-fn refusal(error: &DbError, severity: &str) -> Refusal {
-    Refusal {
+fn error_report(error: &DbError, severity: &str) -> ErrorReport {
+    ErrorReport {
         severity: severity.to_owned(),
         message: error.message.to_string(),
         is_unsupported: error.class == ErrorClass::Unsupported,
     }
 }
 
-fn table(reply: &Reply) -> Result<Table, DbError> {
+fn table(reply: &QueryResult) -> Result<Table, DbError> {
     let columns = reply.columns.iter().map(|c| c.name.to_string()).collect();
     let mut rows = Vec::new();
     for row in reply.rows.iter() {
-        let cells: Result<Vec<_>, DbError> = row.iter().map(text).collect();
+        let cells: Result<Vec<_>, DbError> = row.iter().map(format_value).collect();
         rows.push(cells?);
     }
     Ok(Table { columns, rows })
 }
 
 /// A value as the server prints it with `DateStyle = Postgres, MDY`, under which specs run.
-fn text(value: &Value) -> Result<Option<String>, DbError> {
+fn format_value(value: &Value) -> Result<Option<String>, DbError> {
     Ok(Some(match value {
         Value::Null => return Ok(None),
         Value::Bool(true) => "t".to_owned(),
         Value::Bool(false) => "f".to_owned(),
-        Value::Date(days) => date(i64::from(*days)),
-        Value::Timestamp(micros) => timestamp(*micros),
+        Value::Date(days) => format_date(i64::from(*days)),
+        Value::Timestamp(micros) => format_timestamp(*micros),
         Value::TimestampTz(_) | Value::Interval { .. } => {
             return Err(DbError::unsupported(
                 "printing times with a zone, and intervals, as specs do",
                 None,
             ));
         }
-        Value::Array(items) => array(items)?,
+        Value::Array(items) => format_array(items)?,
         other => other.to_string(),
     }))
 }
 
-fn array(items: &[Value]) -> Result<String, DbError> {
+fn format_array(items: &[Value]) -> Result<String, DbError> {
     let mut out = Vec::new();
     for item in items {
-        out.push(match (item, text(item)?) {
+        out.push(match (item, format_value(item)?) {
             (_, None) => "NULL".to_owned(),
             (Value::Text(_), Some(text)) if needs_quotes(&text) => {
                 format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
@@ -306,7 +317,7 @@ fn needs_quotes(text: &str) -> bool {
 }
 
 /// `05-15-2009`.
-fn date(days: i64) -> String {
+fn format_date(days: i64) -> String {
     let (year, month, day) = civil::from_days(days);
     match year {
         1.. => format!("{month:02}-{day:02}-{year:04}"),
@@ -315,7 +326,7 @@ fn date(days: i64) -> String {
 }
 
 /// `Fri May 15 12:30:00.25 2009`.
-fn timestamp(micros: i64) -> String {
+fn format_timestamp(micros: i64) -> String {
     const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
     const MONTHS: [&str; 12] = [
         "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use rowlock_engine::database::{Answer, Database, Internal, Progress, Request};
+use rowlock_engine::database::{Database, Progress, Request, Response, ServerEvent};
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Isolation, Reply, Value};
-use rowlock_mysql::InnoDb;
-use rowlock_mysql::flavor::Flavour;
+use rowlock_model::{DbError, Isolation, QueryResult, Value};
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
 
 /// A server on which an outcome was observed: `mysql-9.7@rr`, `mariadb-10.11@rc+si`.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) name: String,
-    pub(crate) flavour: Flavour,
+    pub(crate) flavor: Flavor,
     pub(crate) level: Isolation,
 }
 
@@ -29,15 +29,15 @@ impl Target {
             ),
             None => (level, None),
         };
-        let flavour = match server {
-            "mysql-9.7" => Flavour::MYSQL,
-            "mariadb-10.11" => Flavour::MARIADB_10_11,
-            "mariadb-11.8" => Flavour::MARIADB_11_8,
+        let flavor = match server {
+            "mysql-9.7" => Flavor::MYSQL,
+            "mariadb-10.11" => Flavor::MARIADB_10_11,
+            "mariadb-11.8" => Flavor::MARIADB_11_8,
             other => panic!("no such server: {other}"),
         };
-        let flavour = match snapshot {
-            Some(on) => flavour.with_snapshot_isolation(on),
-            None => flavour,
+        let flavor = match snapshot {
+            Some(on) => flavor.with_snapshot_isolation(on),
+            None => flavor,
         };
         let level = match level {
             "ru" => Isolation::ReadUncommitted,
@@ -48,7 +48,7 @@ impl Target {
         };
         Target {
             name: name.to_owned(),
-            flavour,
+            flavor,
             level,
         }
     }
@@ -58,7 +58,7 @@ impl Target {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Outcome {
     /// Answered.
-    Done(Result<Reply, DbError>),
+    Done(Result<QueryResult, DbError>),
     /// Blocked.
     Blocked,
     /// Pauses before this record lock, in row granularity.
@@ -67,7 +67,7 @@ pub(crate) enum Outcome {
 
 /// A server with sessions that have names.
 pub(crate) struct Server {
-    pub(crate) db: InnoDb,
+    pub(crate) db: MySql,
     pub(crate) level: Isolation,
     pub(crate) sessions: BTreeMap<String, SessionId>,
     pub(crate) inits: Vec<String>,
@@ -80,13 +80,13 @@ pub(crate) struct Server {
     /// Who came to pause after a wait, and before what.
     pub(crate) paused: Vec<(SessionId, String)>,
     /// What a `CALL` answered before its end, by session.
-    pub(crate) results: BTreeMap<SessionId, Vec<Reply>>,
+    pub(crate) results: BTreeMap<SessionId, Vec<QueryResult>>,
 }
 
 impl Server {
     pub(crate) fn new(target: &Target) -> Server {
         Server {
-            db: InnoDb::with_database(target.flavour, "lab"),
+            db: MySql::with_database(target.flavor, "lab"),
             level: target.level,
             sessions: BTreeMap::new(),
             inits: Vec::new(),
@@ -139,33 +139,33 @@ impl Server {
         };
         self.results.remove(&session);
         let progress = self.db.submit(session, &request);
-        self.take(session, progress)
+        self.handle_progress(session, progress)
     }
 
     /// A session that pauses goes on.
     pub(crate) fn proceed(&mut self, session: SessionId) -> Outcome {
-        let progress = self.db.internal(Internal::Continue(session));
-        self.take(session, progress)
+        let progress = self.db.apply_event(ServerEvent::Continue(session));
+        self.handle_progress(session, progress)
     }
 
-    fn take(&mut self, session: SessionId, progress: Progress) -> Outcome {
+    fn handle_progress(&mut self, session: SessionId, progress: Progress) -> Outcome {
         match progress {
-            Progress::Pauses => {
+            Progress::Paused => {
                 let pauses = self.db.pauses();
                 let pause = pauses.into_iter().find(|p| p.session == session);
                 Outcome::Paused(pause.map_or(String::new(), |p| p.before))
             }
-            Progress::Waits => {
+            Progress::Blocked => {
                 if !self.waiting.contains(&session) {
                     self.waiting.push(session);
                 }
                 Outcome::Blocked
             }
-            Progress::Done(Answer::Exec(result)) => {
+            Progress::Done(Response::Exec(result)) => {
                 self.waiting.retain(|s| *s != session);
                 Outcome::Done(result)
             }
-            Progress::Done(Answer::Batch(result)) => {
+            Progress::Done(Response::Batch(result)) => {
                 self.waiting.retain(|s| *s != session);
                 Outcome::Done(result.and_then(|mut batch| {
                     let last = match batch.error {
@@ -180,24 +180,24 @@ impl Server {
     }
 
     /// Lets sessions go on until nobody can; who was answered, in order.
-    pub(crate) fn settle(&mut self) -> Vec<(SessionId, Result<Reply, DbError>)> {
-        let mut answers = Vec::new();
+    pub(crate) fn settle(&mut self) -> Vec<(SessionId, Result<QueryResult, DbError>)> {
+        let mut completed = Vec::new();
         loop {
             let mut pending = Vec::new();
             self.db.pending(&mut pending);
             // Who pauses goes on when a command says so.
-            pending.retain(|internal| !matches!(internal, Internal::Continue(_)));
-            let place = |internal: &Internal| {
-                let (Internal::Resume(s)
-                | Internal::Continue(s)
-                | Internal::Route(s, _)
-                | Internal::Expire(s)
-                | Internal::Deadlock(s)) = internal;
+            pending.retain(|event| !matches!(event, ServerEvent::Continue(_)));
+            let place = |event: &ServerEvent| {
+                let (ServerEvent::Resume(s)
+                | ServerEvent::Continue(s)
+                | ServerEvent::Route(s, _)
+                | ServerEvent::Expire(s)
+                | ServerEvent::Deadlock(s)) = event;
                 self.waiting.iter().position(|w| w == s)
             };
             pending.sort_by_key(place);
             if pending.is_empty() {
-                return answers;
+                return completed;
             }
             let at = if pending.len() > 1 {
                 let at = self.picks.get(self.choices.len()).copied().unwrap_or(0);
@@ -206,14 +206,14 @@ impl Server {
             } else {
                 0
             };
-            let (Internal::Resume(s)
-            | Internal::Continue(s)
-            | Internal::Route(s, _)
-            | Internal::Expire(s)
-            | Internal::Deadlock(s)) = pending[at];
-            let progress = self.db.internal(pending[at]);
-            match self.take(s, progress) {
-                Outcome::Done(result) => answers.push((s, result)),
+            let (ServerEvent::Resume(s)
+            | ServerEvent::Continue(s)
+            | ServerEvent::Route(s, _)
+            | ServerEvent::Expire(s)
+            | ServerEvent::Deadlock(s)) = pending[at];
+            let progress = self.db.apply_event(pending[at]);
+            match self.handle_progress(s, progress) {
+                Outcome::Done(result) => completed.push((s, result)),
                 Outcome::Paused(before) => self.paused.push((s, before)),
                 Outcome::Blocked => {}
             }
@@ -222,7 +222,7 @@ impl Server {
 
     /// All explicit locks, sorted by text; of one session, or of all with their names.
     pub(crate) fn locks(&self, of: Option<&str>) -> String {
-        let marks = self.db.flavour().shows_delete_marks();
+        let marks = self.db.flavor().shows_delete_marks();
         let mut lines = Vec::new();
         for (name, session) in &self.sessions {
             if of.is_some_and(|of| of != name) {
@@ -253,7 +253,7 @@ fn value_text(value: &Value) -> String {
 }
 
 /// Rows as the golden data has them.
-pub(crate) fn rows_text(reply: &Reply) -> String {
+pub(crate) fn rows_text(reply: &QueryResult) -> String {
     let row = |row: &rowlock_model::Row| {
         let values: Vec<String> = row.iter().map(value_text).collect();
         format!("[{}]", values.join(", "))
@@ -263,10 +263,10 @@ pub(crate) fn rows_text(reply: &Reply) -> String {
 }
 
 /// What a session was answered, with the results that a `CALL` had before.
-pub(crate) fn answer_text(
+pub(crate) fn response_text(
     server: &Server,
     session: SessionId,
-    result: &Result<Reply, DbError>,
+    result: &Result<QueryResult, DbError>,
 ) -> String {
     let before = server.results.get(&session).map_or(&[][..], |r| r);
     let before = before
@@ -276,7 +276,7 @@ pub(crate) fn answer_text(
 }
 
 /// A reply as the golden data has it.
-pub(crate) fn result_text(result: &Result<Reply, DbError>, id: i64) -> String {
+pub(crate) fn result_text(result: &Result<QueryResult, DbError>, id: i64) -> String {
     match result {
         Err(error) => format!("ERROR {} {}", error.code, error.message),
         Ok(reply) if !reply.columns.is_empty() => format!("rows {}", rows_text(reply)),
@@ -294,21 +294,21 @@ pub(crate) fn result_text(result: &Result<Reply, DbError>, id: i64) -> String {
 }
 
 /// A row that differs from the server, and why: `innodb/*-differs.txt`.
-struct Listed {
+struct KnownDifference {
     reason: String,
     name: String,
     difference: String,
 }
 
 /// A list of differences: `because REASON`, then rows `--- NAME` with the exact difference indented.
-fn listed(text: &str) -> Vec<Listed> {
-    let mut all: Vec<Listed> = Vec::new();
+fn parse_known_differences(text: &str) -> Vec<KnownDifference> {
+    let mut all: Vec<KnownDifference> = Vec::new();
     let mut reason = "";
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         if let Some(why) = line.strip_prefix("because ") {
             reason = why;
         } else if let Some(name) = line.strip_prefix("--- ") {
-            all.push(Listed {
+            all.push(KnownDifference {
                 reason: reason.to_owned(),
                 name: name.to_owned(),
                 difference: String::new(),
@@ -324,7 +324,7 @@ fn listed(text: &str) -> Vec<Listed> {
 /// Prints what failed; panics if that is not, row by row and to the letter, what the list `innodb/LIST` says.
 /// With `UPDATE_GOLDENFILES=1` the list is rewritten: what is new in it stands there without a reason, which
 /// is refused until somebody has found one. Without a list, of a part of the rows, all that differs counts.
-pub(crate) fn report(what: &str, total: usize, failed: &[(String, String)], list: Option<&str>) {
+pub(crate) fn report(kind: &str, total: usize, failed: &[(String, String)], list: Option<&str>) {
     let known = list.map_or(Vec::new(), |list| known_differences(list, failed));
     let is_listed = |(name, difference): &&(String, String)| {
         let mut same = known.iter().filter(|entry| entry.name == *name);
@@ -335,39 +335,39 @@ pub(crate) fn report(what: &str, total: usize, failed: &[(String, String)], list
     for (name, difference) in &unexpected {
         eprintln!("--- {name}\n{difference}");
     }
-    let healed: Vec<&str> = known
+    let fixed: Vec<&str> = known
         .iter()
         .map(|entry| entry.name.as_str())
         .filter(|name| !failed.iter().any(|(failed, _)| failed == name))
         .collect();
     eprintln!(
-        "{what}: {} of {total} equal, {} listed",
+        "{kind}: {} of {total} equal, {} listed",
         total - failed.len(),
         failed.len() - unexpected.len()
     );
-    assert!(healed.is_empty(), "listed, but equal now: {healed:?}");
+    assert!(fixed.is_empty(), "listed, but equal now: {fixed:?}");
     assert!(
         unexpected.is_empty(),
-        "{} of {total} {what} differ from the server, or differ in another way than is listed",
+        "{} of {total} {kind} differ from the server, or differ in another way than is listed",
         unexpected.len()
     );
 }
 
-fn known_differences(list: &str, failed: &[(String, String)]) -> Vec<Listed> {
+fn known_differences(list: &str, failed: &[(String, String)]) -> Vec<KnownDifference> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/innodb")
         .join(list);
     let text = std::fs::read_to_string(&path).expect("the list can be read");
-    let known = listed(&text);
+    let known = parse_known_differences(&text);
     if std::env::var_os("UPDATE_GOLDENFILES").is_none() {
         return known;
     }
     let rewritten = rewrite(&text, &known, failed);
     std::fs::write(&path, &rewritten).expect("the list is written");
-    listed(&rewritten)
+    parse_known_differences(&rewritten)
 }
 
-fn rewrite(text: &str, known: &[Listed], failed: &[(String, String)]) -> String {
+fn rewrite(text: &str, known: &[KnownDifference], failed: &[(String, String)]) -> String {
     let mut by_reason: BTreeMap<&str, Vec<&(String, String)>> = BTreeMap::new();
     for row in failed {
         let entry = known.iter().find(|entry| entry.name == row.0);

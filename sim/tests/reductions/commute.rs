@@ -9,12 +9,12 @@ use proptest::test_runner::TestRng;
 use rowlock_explorer::toy::Mutant;
 
 use super::{Subject, check, programs, quick, runs};
-use super::{rng, rng_of_innodb, rng_of_sqlite, rng_of_the_long_tests};
+use super::{innodb_rng, long_test_rng, rng, sqlite_rng};
 
 /// States of one program that are looked at.
 const STATES_MAX: usize = 300;
 
-pub(crate) fn commutes(subject: &impl Subject) -> Result<(), String> {
+pub(crate) fn check_independence(subject: &impl Subject) -> Result<(), String> {
     let found = subject.explorer().undeclared_dependence(STATES_MAX);
     match found.map_err(|error| error.to_string())? {
         Some(dependence) => Err(dependence.to_string()),
@@ -26,26 +26,26 @@ fn check_commuting<S: Strategy>(cases: u32, rng: TestRng, strategy: &S)
 where
     S::Value: Subject,
 {
-    check(cases, rng, strategy, commutes);
+    check(cases, rng, strategy, check_independence);
 }
 
 #[test]
-fn steps_of_toy_programs_commute_as_their_footprints_say() {
+fn independent_toy_steps_commute() {
     check_commuting(100, rng(), &programs::toy());
 }
 
 #[test]
-fn steps_of_sqlite_programs_commute_as_their_footprints_say() {
-    check_commuting(100, rng_of_sqlite(), &programs::sqlite::programs());
+fn independent_sqlite_steps_commute() {
+    check_commuting(100, sqlite_rng(), &programs::sqlite::programs());
 }
 
 #[test]
-fn steps_of_innodb_programs_commute_as_their_footprints_say() {
-    check_commuting(300, rng_of_innodb(), &programs::innodb::programs());
+fn independent_innodb_steps_commute() {
+    check_commuting(300, innodb_rng(), &programs::innodb::programs());
 }
 
 #[test]
-fn steps_of_sql_programs_that_commute_do_not_exclude_each_other() {
+fn independent_sql_steps_do_not_disable_each_other() {
     check(quick(300), rng(), &programs::sql_with_scans(), |program| {
         let found = program.explorer().undeclared_exclusion(STATES_MAX);
         match found.map_err(|error| error.to_string())? {
@@ -57,22 +57,18 @@ fn steps_of_sql_programs_that_commute_do_not_exclude_each_other() {
 
 /// A session that ends makes it possible that its lease runs out, unless its job is done before.
 #[test]
-fn a_step_that_excludes_what_another_makes_possible_is_found() {
+fn step_that_disables_a_choice_enabled_by_another_is_found() {
     let found = |mutant| {
         let explorer = runs::lease(mutant).undeclared_exclusion(STATES_MAX);
         explorer.expect("it can be explored")
     };
     assert_eq!(found(Mutant::DoneWithoutOwner), None);
     let exclusion = found(Mutant::EndHidesOwners).expect("it is found");
-    assert!(exclusion.what.contains("does not make possible"));
+    assert!(exclusion.reason.contains("does not make possible"));
 }
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn steps_of_many_innodb_programs_commute_as_their_footprints_say() {
-    check_commuting(
-        5_000,
-        rng_of_the_long_tests(),
-        &programs::innodb::programs(),
-    );
+fn independent_steps_of_many_innodb_programs_commute() {
+    check_commuting(5_000, long_test_rng(), &programs::innodb::programs());
 }

@@ -3,20 +3,20 @@
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, TestRng, TestRunner};
-use rowlock_explorer::{Broken, Explorer, ProcessSpec, Worker};
+use rowlock_explorer::{Explorer, InjectedBug, ProcessSpec, Worker};
 use rowlock_model::{Isolation, Session as _};
 use rowlock_postgres::Postgres;
 
 use super::{Subject, check, programs, quick};
-use super::{rng, rng_of_innodb, rng_of_sqlite, rng_of_the_long_tests};
+use super::{innodb_rng, long_test_rng, rng, sqlite_rng};
 
 /// States of one program that are looked at.
 const STATES_MAX: usize = 300;
 
-pub(crate) fn is_one(subject: &impl Subject) -> Result<(), String> {
-    let found = subject.explorer().confused_states(STATES_MAX);
+pub(crate) fn check_no_false_merge(subject: &impl Subject) -> Result<(), String> {
+    let found = subject.explorer().find_false_merge(STATES_MAX);
     match found.map_err(|error| error.to_string())? {
-        Some(confusion) => Err(confusion.to_string()),
+        Some(false_merge) => Err(false_merge.to_string()),
         None => Ok(()),
     }
 }
@@ -25,72 +25,64 @@ fn check_states<S: Strategy>(cases: u32, rng: TestRng, strategy: &S)
 where
     S::Value: Subject,
 {
-    check(cases, rng, strategy, is_one);
+    check(cases, rng, strategy, check_no_false_merge);
 }
 
 #[test]
-fn states_of_toy_programs_that_count_as_one_are_one() {
+fn toy_fingerprints_are_sound() {
     check_states(quick(1_000), rng(), &programs::toy());
 }
 
 #[test]
-fn states_of_sql_programs_that_count_as_one_are_one() {
+fn sql_fingerprints_are_sound() {
     check_states(quick(1_000), rng(), &programs::sql_with_scans());
 }
 
 /// Times are relative to now in them, as long as nobody sees what time it is.
 #[test]
-fn states_of_programs_with_leases_that_count_as_one_are_one() {
+fn lease_fingerprints_are_sound() {
     check_states(quick(1_000), rng(), &programs::lease::programs());
 }
 
 /// Otherwise the programs would show nothing.
 #[test]
-fn states_of_programs_that_see_what_time_it_is_are_not_one() {
+fn ignoring_observed_time_merges_states_falsely() {
     let mut runner = TestRunner::new_with_rng(Config::default(), rng());
-    let programs = programs::lease::timely_programs();
-    let confused = (0..100).any(|_| {
+    let programs = programs::lease::absolute_time_programs();
+    let merged_falsely = (0..100).any(|_| {
         let program = programs.new_tree(&mut runner).expect("a program").current();
-        let explorer = program.explorer().broken(Broken::Clock);
-        matches!(explorer.confused_states(STATES_MAX), Ok(Some(_)))
+        let explorer = program.explorer().injected_bug(InjectedBug::Clock);
+        matches!(explorer.find_false_merge(STATES_MAX), Ok(Some(_)))
     });
-    assert!(confused);
+    assert!(merged_falsely);
 }
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn states_of_many_programs_with_leases_that_count_as_one_are_one() {
-    check_states(
-        20_000,
-        rng_of_the_long_tests(),
-        &programs::lease::programs(),
-    );
+fn many_lease_fingerprints_are_sound() {
+    check_states(20_000, long_test_rng(), &programs::lease::programs());
 }
 
 #[test]
-fn states_of_sqlite_programs_that_count_as_one_are_one() {
-    check_states(quick(1_000), rng_of_sqlite(), &programs::sqlite::programs());
+fn sqlite_fingerprints_are_sound() {
+    check_states(quick(1_000), sqlite_rng(), &programs::sqlite::programs());
 }
 
 #[test]
-fn states_of_innodb_programs_that_count_as_one_are_one() {
-    check_states(quick(1_000), rng_of_innodb(), &programs::innodb::programs());
+fn innodb_fingerprints_are_sound() {
+    check_states(quick(1_000), innodb_rng(), &programs::innodb::programs());
 }
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn states_of_many_sql_programs_that_count_as_one_are_one() {
-    check_states(20_000, rng_of_the_long_tests(), &programs::sql_with_scans());
+fn many_sql_fingerprints_are_sound() {
+    check_states(20_000, long_test_rng(), &programs::sql_with_scans());
 }
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn states_of_many_innodb_programs_that_count_as_one_are_one() {
-    check_states(
-        20_000,
-        rng_of_the_long_tests(),
-        &programs::innodb::programs(),
-    );
+fn many_innodb_fingerprints_are_sound() {
+    check_states(20_000, long_test_rng(), &programs::innodb::programs());
 }
 
 /// Sessions that run statements at SERIALIZABLE, over two tables: no two states may be confused.
@@ -103,8 +95,8 @@ fn check_serializable(sessions: &[&'static [&'static str]]) {
         let runs = move |mut worker: Worker| async move {
             let mut session = worker.session();
             for text in texts {
-                if session.exec(text, &[]).await.is_err() {
-                    let _ = session.exec("ROLLBACK", &[]).await;
+                if session.execute(text, &[]).await.is_err() {
+                    let _ = session.execute("ROLLBACK", &[]).await;
                     break;
                 }
             }
@@ -112,15 +104,15 @@ fn check_serializable(sessions: &[&'static [&'static str]]) {
         let process = ProcessSpec::new(format!("client{at}"), runs);
         explorer = explorer.add(process.isolation(Isolation::Serializable));
     }
-    let found = explorer.confused_states(100_000);
+    let found = explorer.find_false_merge(100_000);
     let found = found.expect("it can be explored");
-    assert_eq!(found.map(|confusion| confusion.to_string()), None);
+    assert_eq!(found.map(|false_merge| false_merge.to_string()), None);
 }
 
 /// What a SERIALIZABLE transaction is compared with may come later than the state: whether a transaction id
 /// that is kept is the next one to be handed out counts before it is.
 #[test]
-fn a_transaction_that_overlaps_an_ended_one_is_not_one_that_began_behind_it() {
+fn overlapping_and_later_transactions_are_distinguished() {
     const CLAIMS: &[&str] = &[
         "BEGIN",
         "SELECT v FROM a WHERE id = 1",
@@ -132,7 +124,7 @@ fn a_transaction_that_overlaps_an_ended_one_is_not_one_that_began_behind_it() {
 
 /// Where the server keeps the versions that a commit has made tells nothing.
 #[test]
-fn what_a_commit_has_made_counts_wherever_it_lies() {
+fn committed_versions_count_regardless_of_location() {
     const DELETES: &[&str] = &[
         "BEGIN",
         "DELETE FROM b WHERE id = 1",
@@ -145,7 +137,7 @@ fn what_a_commit_has_made_counts_wherever_it_lies() {
 
 /// An error that names the pivot by its transaction id would tell in which order ids were handed out.
 #[test]
-fn no_answer_shows_a_transaction_id_that_is_no_part_of_the_state() {
+fn no_response_exposes_an_abstracted_transaction_id() {
     const SKEWS: &[&str] = &[
         "BEGIN",
         "SELECT v FROM b WHERE id = 1",

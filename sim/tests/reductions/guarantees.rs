@@ -9,7 +9,7 @@ use rowlock_engine::database::Engine;
 use rowlock_explorer::{Explorer, Reductions, Worker};
 use rowlock_model::{Dialect, Guarantee, Isolation, Session as _};
 
-use super::{LIMIT, check, on_server, quick, rng, rng_of_the_long_tests};
+use super::{LIMIT_PREFIX, check, long_test_rng, on_server, quick, rng};
 
 /// A table with a key, one with a second index, one with neither, and a view.
 const SETUP: &str = "CREATE TABLE a (id INT PRIMARY KEY, v INT, w INT); \
@@ -72,16 +72,17 @@ struct Program {
 fn programs() -> impl Strategy<Value = Program> {
     use Dialect::{MariaDb, MySql, Postgres, Sqlite};
     use Isolation::{ReadCommitted, RepeatableRead, Serializable};
-    let form = prop_oneof![select(READS), select(WRITES)];
-    let statement = (form, prop::bool::weighted(0.25), 1..=2, 0..=2);
+    let template = prop_oneof![select(READS), select(WRITES)];
+    let statement = (template, prop::bool::weighted(0.25), 1..=2, 0..=2);
     let sessions = prop::collection::vec(prop::collection::vec(statement, 2..=3), 2);
     let dialect = select(&[Postgres, Postgres, MySql, MariaDb, Sqlite][..]);
     let level = select(&[ReadCommitted, RepeatableRead, Serializable][..]);
     let tables = Just(["a", "b", "c"]).prop_shuffle();
     (dialect, level, tables, sessions).prop_map(|(dialect, level, tables, sessions)| {
         let mut keys = [0, 3, -1, 4, -2, 5].into_iter().cycle();
-        let mut text = |(form, other, i, k): (&str, bool, i32, i32)| {
-            form.replace("$t", tables[usize::from(other)])
+        let mut text = |(template, other, i, k): (&str, bool, i32, i32)| {
+            template
+                .replace("$t", tables[usize::from(other)])
                 .replace("$u", tables[usize::from(!other)])
                 .replace("$i", &i.to_string())
                 .replace("$k", &k.to_string())
@@ -123,8 +124,8 @@ fn violated<D: Engine + Clone>(
             async move {
                 let mut session = worker.session();
                 for statement in script.split("; ") {
-                    if session.exec(statement, &[]).await.is_err() {
-                        let _ = session.exec("ROLLBACK", &[]).await;
+                    if session.execute(statement, &[]).await.is_err() {
+                        let _ = session.execute("ROLLBACK", &[]).await;
                         break;
                     }
                 }
@@ -134,14 +135,18 @@ fn violated<D: Engine + Clone>(
             .process(format!("p{at}"), run)
             .isolation(program.level);
     }
-    let survey = explorer.survey().map_err(|error| error.to_string())?;
-    match survey.violated.keys().find(|name| name.starts_with(LIMIT)) {
+    let survey = explorer.outcomes().map_err(|error| error.to_string())?;
+    match survey
+        .violated
+        .keys()
+        .find(|name| name.starts_with(LIMIT_PREFIX))
+    {
         Some(limit) => Err(limit.clone()),
         None => Ok(survey.violated.into_keys().collect()),
     }
 }
 
-fn judge(program: &Program) -> Result<(), String> {
+fn cross_check(program: &Program) -> Result<(), String> {
     let with = |reductions| on_server!(program.dialect, |db| violated(db, program, reductions));
     let (all, some) = (with(Reductions::NONE)?, with(Reductions::ALL)?);
     if all.contains(Guarantee::Serializable.name()) {
@@ -156,12 +161,12 @@ fn judge(program: &Program) -> Result<(), String> {
 }
 
 #[test]
-fn random_runs_without_a_cycle_are_serial() {
-    check(quick(1_000), rng(), &programs(), judge);
+fn acyclic_random_runs_are_serializable() {
+    check(quick(1_000), rng(), &programs(), cross_check);
 }
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn many_random_runs_without_a_cycle_are_serial() {
-    check(20_000, rng_of_the_long_tests(), &programs(), judge);
+fn many_acyclic_random_runs_are_serializable() {
+    check(20_000, long_test_rng(), &programs(), cross_check);
 }

@@ -16,16 +16,16 @@ mod varied;
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner};
-use rowlock_engine::database::Answer;
+use rowlock_engine::database::Response;
 use rowlock_explorer::toy::{self, Toy};
 use rowlock_explorer::{
-    Broken, Control, ExploreError, Explorer, Inspect, Monitor, Reductions, Remark, Seen, Survey,
-    What, Worker,
+    CommittedState, Control, ExploreError, Explorer, InjectedBug, Monitor, MonitorResult,
+    Observation, ObservationKind, OutcomeSet, Reductions, Worker,
 };
 use rowlock_model::Session as _;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::Bounds;
-use rowlock_mysql::InnoDb;
+use rowlock_mysql::MySql;
 use rowlock_postgres::Postgres;
 use rowlock_sqlite::Sqlite;
 
@@ -63,16 +63,16 @@ const RELATIVE_TIMES: Reductions = Reductions {
 };
 
 /// How a search that was cut off says so among its violations.
-const LIMIT: &str = "limit: ";
+const LIMIT_PREFIX: &str = "limit: ";
 
 /// All that there are.
-const EVERY_ONE: Reductions = Reductions {
+const ALL_WITH_RELATIVE_TIMES: Reductions = Reductions {
     relative_times: true,
     ..Reductions::ALL
 };
 
 /// Without the order of rows and the time, whose rules have tests of their own.
-const FIRST_THREE: Reductions = Reductions {
+const WITHOUT_ROW_ORDER: Reductions = Reductions {
     row_order: false,
     ..Reductions::ALL
 };
@@ -80,11 +80,11 @@ const FIRST_THREE: Reductions = Reductions {
 /// Calls a closure with a new server of a dialect. A macro, for each has a type of its own.
 macro_rules! on_server {
     ($dialect:expr, $run:expr) => {{
-        use rowlock_mysql::flavor::Flavour;
+        use rowlock_mysql::flavor::Flavor;
         match $dialect {
             Dialect::Postgres => $run(super::Postgres::default()),
-            Dialect::MySql => $run(super::InnoDb::new(Flavour::MYSQL)),
-            Dialect::MariaDb => $run(super::InnoDb::new(Flavour::MARIADB_11_8)),
+            Dialect::MySql => $run(super::MySql::new(Flavor::MYSQL)),
+            Dialect::MariaDb => $run(super::MySql::new(Flavor::MARIADB_11_8)),
             Dialect::Sqlite => $run(super::Sqlite::default()),
         }
     }};
@@ -106,16 +106,20 @@ trait Subject: std::fmt::Debug {
     ///
     /// # Errors
     /// Why it cannot be explored.
-    fn survey(&self, reductions: Reductions, broken: Broken) -> Result<Survey, String> {
-        let explorer = self.explorer().reductions(reductions).broken(broken);
-        let survey = explorer.survey().map_err(|error| {
+    fn outcomes(&self, reductions: Reductions, bug: InjectedBug) -> Result<OutcomeSet, String> {
+        let explorer = self.explorer().reductions(reductions).injected_bug(bug);
+        let outcomes = explorer.outcomes().map_err(|error| {
             // Programs are tried without reductions first, and put aside if they need what is not modelled.
             assert_eq!(reductions, Reductions::NONE, "{error}");
             error.to_string()
         })?;
-        match survey.violated.keys().find(|name| name.starts_with(LIMIT)) {
+        match outcomes
+            .violated
+            .keys()
+            .find(|name| name.starts_with(LIMIT_PREFIX))
+        {
             Some(limit) => Err(limit.clone()),
-            None => Ok(survey),
+            None => Ok(outcomes),
         }
     }
 
@@ -123,7 +127,7 @@ trait Subject: std::fmt::Debug {
     ///
     /// # Errors
     /// As [`survey`](Self::survey).
-    fn enumerate(&self) -> Result<Option<Survey>, String> {
+    fn enumerate(&self) -> Result<Option<OutcomeSet>, String> {
         let runs = self.explorer().enumerate(Self::ENUMERATION_MAX);
         runs.map_err(|error| error.to_string())
     }
@@ -133,9 +137,9 @@ trait Subject: std::fmt::Debug {
     ///
     /// # Errors
     /// As [`survey`](Self::survey).
-    fn traces(&self, salt: u64) -> Result<Option<Survey>, String> {
+    fn traces(&self, salt: u64) -> Result<Option<OutcomeSet>, String> {
         let runs = self.explorer().shuffled(salt);
-        let runs = runs.traces(Self::ENUMERATION_MAX);
+        let runs = runs.dpor_outcomes(Self::ENUMERATION_MAX);
         runs.map_err(|error| error.to_string())
     }
 }
@@ -184,28 +188,28 @@ impl Subject for ToyProgram {
 }
 
 /// Compares a survey with the one that knows everything.
-fn compare(all: &Survey, some: &Survey, what: &str) -> Result<(), String> {
+fn compare(all: &OutcomeSet, some: &OutcomeSet, label: &str) -> Result<(), String> {
     match (all.missing_in(some), some.missing_in(all)) {
-        (Some(lost), _) => Err(format!("{what}: {lost}")),
-        (None, Some(invented)) => Err(format!("{what}, the other way round: {invented}")),
+        (Some(lost), _) => Err(format!("{label}: {lost}")),
+        (None, Some(invented)) => Err(format!("{label}, the other way round: {invented}")),
         (None, None) => Ok(()),
     }
 }
 
 /// Compares ends with identical processes told apart.
-fn compare_exactly(all: &Survey, some: &Survey, what: &str) -> Result<(), String> {
-    compare(all, some, what)?;
+fn compare_exactly(all: &OutcomeSet, some: &OutcomeSet, label: &str) -> Result<(), String> {
+    compare(all, some, label)?;
     match all.exact == some.exact {
         true => Ok(()),
         false => Err(format!(
-            "{what}: an end is lost for one of several identical processes"
+            "{label}: an end is lost for one of several identical processes"
         )),
     }
 }
 
-fn agree<S: Subject>(subject: &S) -> Result<(), String> {
-    let all = subject.survey(Reductions::NONE, Broken::Nothing)?;
-    let sleep = subject.survey(SLEEP_SETS, Broken::Nothing)?;
+fn check_reductions<S: Subject>(subject: &S) -> Result<(), String> {
+    let all = subject.outcomes(Reductions::NONE, InjectedBug::Nothing)?;
+    let sleep = subject.outcomes(SLEEP_SETS, InjectedBug::Nothing)?;
     compare_exactly(&all, &sleep, "sleep sets")?;
     if S::COUNTS_STATES && sleep.states != all.states {
         return Err(format!(
@@ -213,23 +217,23 @@ fn agree<S: Subject>(subject: &S) -> Result<(), String> {
             sleep.states, all.states
         ));
     }
-    let invisible = subject.survey(INVISIBLE_STEPS, Broken::Nothing)?;
+    let invisible = subject.outcomes(INVISIBLE_STEPS, InjectedBug::Nothing)?;
     compare_exactly(&all, &invisible, "invisible steps")?;
-    let symmetry = subject.survey(SYMMETRY, Broken::Nothing)?;
+    let symmetry = subject.outcomes(SYMMETRY, InjectedBug::Nothing)?;
     compare(&all, &symmetry, "symmetry")?;
-    let order = subject.survey(ROW_ORDER, Broken::Nothing)?;
+    let order = subject.outcomes(ROW_ORDER, InjectedBug::Nothing)?;
     compare_exactly(&all, &order, "the order of rows")?;
     if subject.explorer().database().is_memoizable() {
         // Whoever remembers what the server did takes the same steps, one by one.
-        let remembered = subject.survey(REPEATED_STATEMENTS, Broken::Nothing)?;
-        compare_exactly(&all, &remembered, "repeated statements")?;
-        let size = |survey: &Survey| (survey.states, survey.transitions);
-        if size(&remembered) != size(&all) {
-            let (known, all) = (size(&remembered), size(&all));
+        let memoized = subject.outcomes(REPEATED_STATEMENTS, InjectedBug::Nothing)?;
+        compare_exactly(&all, &memoized, "repeated statements")?;
+        let size = |outcomes: &OutcomeSet| (outcomes.states, outcomes.transitions);
+        if size(&memoized) != size(&all) {
+            let (known, all) = (size(&memoized), size(&all));
             return Err(format!("repeated statements: {known:?} instead of {all:?}"));
         }
     }
-    let both = subject.survey(Reductions::ALL, Broken::Nothing)?;
+    let both = subject.outcomes(Reductions::ALL, InjectedBug::Nothing)?;
     compare(&all, &both, "all reductions")?;
     if let Some(runs) = subject.enumerate()? {
         compare_exactly(&runs, &all, "the search")?;
@@ -243,11 +247,11 @@ fn agree<S: Subject>(subject: &S) -> Result<(), String> {
 }
 
 /// As [`agree`], for programs that are about nothing but time: other programs judge the other reductions.
-fn agree_on_times(program: &LeaseProgram) -> Result<(), String> {
-    let all = program.survey(Reductions::NONE, Broken::Nothing)?;
-    let times = program.survey(RELATIVE_TIMES, Broken::Nothing)?;
+fn check_relative_times(program: &LeaseProgram) -> Result<(), String> {
+    let all = program.outcomes(Reductions::NONE, InjectedBug::Nothing)?;
+    let times = program.outcomes(RELATIVE_TIMES, InjectedBug::Nothing)?;
     compare_exactly(&all, &times, "relative times")?;
-    let both = program.survey(EVERY_ONE, Broken::Nothing)?;
+    let both = program.outcomes(ALL_WITH_RELATIVE_TIMES, InjectedBug::Nothing)?;
     compare(&all, &both, "all reductions")
 }
 
@@ -270,7 +274,7 @@ fn check<S: Strategy>(
     let mut runner = TestRunner::new_with_rng(config, rng);
     let result = runner.run(strategy, |program| {
         check(&program).map_err(|why| {
-            match why.starts_with("unsupported: ") || why.starts_with(LIMIT) {
+            match why.starts_with("unsupported: ") || why.starts_with(LIMIT_PREFIX) {
                 // Some order of the program's statements needs what the engine refuses, or there are too many
                 // states to see all; the next program.
                 true => TestCaseError::reject(why),
@@ -291,15 +295,15 @@ fn rng() -> TestRng {
     TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32])
 }
 
-fn rng_of_sqlite() -> TestRng {
+fn sqlite_rng() -> TestRng {
     TestRng::from_seed(RngAlgorithm::ChaCha, &[11; 32])
 }
 
-fn rng_of_innodb() -> TestRng {
+fn innodb_rng() -> TestRng {
     TestRng::from_seed(RngAlgorithm::ChaCha, &[17; 32])
 }
 
-fn rng_of_the_long_tests() -> TestRng {
+fn long_test_rng() -> TestRng {
     let seed = std::env::var("ROWLOCK_PROGRAMS_SEED").ok();
     let seed = seed.map_or(7, |seed| seed.parse::<u8>().expect("a number below 256"));
     TestRng::from_seed(RngAlgorithm::ChaCha, &[seed; 32])
@@ -315,7 +319,12 @@ fn quick(programs: u32) -> u32 {
 
 #[test]
 fn random_sql_programs_lose_nothing() {
-    check(quick(300), rng(), &programs::sql_with_scans(), agree);
+    check(
+        quick(300),
+        rng(),
+        &programs::sql_with_scans(),
+        check_reductions,
+    );
 }
 
 #[test]
@@ -324,22 +333,22 @@ fn random_programs_with_leases_lose_nothing() {
         quick(300),
         rng(),
         &programs::lease::programs(),
-        agree_on_times,
+        check_relative_times,
     );
 }
 
 #[test]
 fn random_toy_programs_lose_nothing() {
-    check(quick(300), rng(), &programs::toy(), agree);
+    check(quick(300), rng(), &programs::toy(), check_reductions);
 }
 
 #[test]
 fn random_sqlite_programs_lose_nothing() {
     check(
         quick(300),
-        rng_of_sqlite(),
+        sqlite_rng(),
         &programs::sqlite::programs(),
-        agree,
+        check_reductions,
     );
 }
 
@@ -347,9 +356,9 @@ fn random_sqlite_programs_lose_nothing() {
 fn random_innodb_programs_lose_nothing() {
     check(
         quick(300),
-        rng_of_innodb(),
+        innodb_rng(),
         &programs::innodb::programs(),
-        agree,
+        check_reductions,
     );
 }
 
@@ -358,9 +367,9 @@ fn random_innodb_programs_lose_nothing() {
 fn many_random_innodb_programs_lose_nothing() {
     check(
         5_000,
-        rng_of_the_long_tests(),
+        long_test_rng(),
         &programs::innodb::programs(),
-        agree,
+        check_reductions,
     );
 }
 
@@ -369,9 +378,9 @@ fn many_random_innodb_programs_lose_nothing() {
 fn many_random_sqlite_programs_lose_nothing() {
     check(
         5_000,
-        rng_of_the_long_tests(),
+        long_test_rng(),
         &programs::sqlite::programs(),
-        agree,
+        check_reductions,
     );
 }
 
@@ -380,9 +389,9 @@ fn many_random_sqlite_programs_lose_nothing() {
 fn many_random_sql_programs_lose_nothing() {
     check(
         5_000,
-        rng_of_the_long_tests(),
+        long_test_rng(),
         &programs::sql_with_scans(),
-        agree,
+        check_reductions,
     );
 }
 
@@ -391,54 +400,58 @@ fn many_random_sql_programs_lose_nothing() {
 fn many_random_programs_with_leases_lose_nothing() {
     check(
         5_000,
-        rng_of_the_long_tests(),
+        long_test_rng(),
         &programs::lease::programs(),
-        agree_on_times,
+        check_relative_times,
     );
 }
 
 #[test]
 #[ignore = "takes minutes in release"]
 fn many_random_toy_programs_lose_nothing() {
-    check(5_000, rng_of_the_long_tests(), &programs::toy(), agree);
+    check(5_000, long_test_rng(), &programs::toy(), check_reductions);
 }
 
 /// What is found of a program with a broken rule; `None` if it is noticed at once that a footprint is too
 /// small.
-fn survey_broken(program: &impl Subject, reductions: Reductions, broken: Broken) -> Option<Survey> {
-    let survey = std::panic::AssertUnwindSafe(|| program.survey(reductions, broken));
-    let survey = std::panic::catch_unwind(survey).ok()?;
-    Some(survey.unwrap_or_else(|why| panic!("it cannot be explored: {why}")))
+fn outcomes_with_bug(
+    program: &impl Subject,
+    reductions: Reductions,
+    bug: InjectedBug,
+) -> Option<OutcomeSet> {
+    let outcomes = std::panic::AssertUnwindSafe(|| program.outcomes(reductions, bug));
+    let outcomes = std::panic::catch_unwind(outcomes).ok()?;
+    Some(outcomes.unwrap_or_else(|why| panic!("it cannot be explored: {why}")))
 }
 
 /// Whether a broken rule loses something in one of so many random programs.
-fn loses<S: Strategy>(cases: u32, strategy: &S, broken: Broken) -> bool
+fn loses_outcome<S: Strategy>(cases: u32, strategy: &S, bug: InjectedBug) -> bool
 where
     S::Value: Subject,
 {
     let mut runner = TestRunner::new_with_rng(Config::default(), rng());
     (0..cases).any(|_| {
         let program = strategy.new_tree(&mut runner).expect("a program").current();
-        let all = program.survey(Reductions::NONE, Broken::Nothing);
+        let all = program.outcomes(Reductions::NONE, InjectedBug::Nothing);
         let all = all.expect("a program of the toy can be explored");
-        let some = survey_broken(&program, FIRST_THREE, broken);
+        let some = outcomes_with_bug(&program, WITHOUT_ROW_ORDER, bug);
         some.is_none_or(|some| compare(&all, &some, "").is_err())
     })
 }
 
 /// Of sixty programs on SQLite: in how many a broken rule loses something, steps without sleep sets, and
 /// with.
-fn reduced_on_sqlite(broken: Broken) -> (u32, u64, u64) {
+fn reduced_on_sqlite(bug: InjectedBug) -> (u32, u64, u64) {
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[13; 32]);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
     let programs = programs::sqlite::programs();
     let (mut losses, mut without, mut with) = (0, 0, 0);
     for _ in 0..60 {
         let program = programs.new_tree(&mut runner).expect("a program").current();
-        let Ok(all) = program.survey(Reductions::NONE, Broken::Nothing) else {
+        let Ok(all) = program.outcomes(Reductions::NONE, InjectedBug::Nothing) else {
             continue;
         };
-        let Some(some) = survey_broken(&program, SLEEP_SETS, broken) else {
+        let Some(some) = outcomes_with_bug(&program, SLEEP_SETS, bug) else {
             losses += 1;
             continue;
         };
@@ -451,105 +464,109 @@ fn reduced_on_sqlite(broken: Broken) -> (u32, u64, u64) {
 
 /// Otherwise the programs on SQLite would show nothing.
 #[test]
-fn steps_are_left_out_on_sqlite_and_too_many_would_be_noticed() {
-    let (losses, without, with) = reduced_on_sqlite(Broken::Nothing);
+fn sqlite_steps_are_pruned_and_overpruning_is_detected() {
+    let (losses, without, with) = reduced_on_sqlite(InjectedBug::Nothing);
     assert_eq!(losses, 0);
     assert!(with < without, "{with} steps of {without}");
-    assert!(reduced_on_sqlite(Broken::Conflicts).0 > 0);
-    assert!(reduced_on_sqlite(Broken::Reads).0 > 0);
+    assert!(reduced_on_sqlite(InjectedBug::Conflicts).0 > 0);
+    assert!(reduced_on_sqlite(InjectedBug::Reads).0 > 0);
 }
 
 /// A statement does not do everywhere what it did where it ran first.
 #[test]
-fn a_server_that_does_not_look_at_its_state_loses_something() {
-    let mut runner = TestRunner::new_with_rng(Config::default(), rng_of_sqlite());
+fn memoization_that_ignores_the_state_is_unsound() {
+    let mut runner = TestRunner::new_with_rng(Config::default(), sqlite_rng());
     let programs = programs::sqlite::programs();
     let mut losses = 0;
     for _ in 0..20 {
         let program = programs.new_tree(&mut runner).expect("a program").current();
-        let Ok(all) = program.survey(Reductions::NONE, Broken::Nothing) else {
+        let Ok(all) = program.outcomes(Reductions::NONE, InjectedBug::Nothing) else {
             continue;
         };
-        let some = survey_broken(&program, REPEATED_STATEMENTS, Broken::ServerState);
+        let some = outcomes_with_bug(&program, REPEATED_STATEMENTS, InjectedBug::ServerState);
         losses += u32::from(some.is_some_and(|some| all.missing_in(&some).is_some()));
     }
     assert!(losses > 0);
 }
 
 #[test]
-fn sleeping_whether_or_not_steps_commute_loses_something() {
-    assert!(loses(300, &programs::toy(), Broken::Conflicts));
+fn sleep_sets_that_ignore_conflicts_are_unsound() {
+    assert!(loses_outcome(300, &programs::toy(), InjectedBug::Conflicts));
 }
 
 #[test]
-fn sleepers_that_keep_their_names_lose_something() {
-    assert!(loses(300, &programs::toy(), Broken::SleepersKeepNames));
+fn unrenamed_sleep_sets_are_unsound() {
+    assert!(loses_outcome(
+        300,
+        &programs::toy(),
+        InjectedBug::UnpermutedSleepSets
+    ));
 }
 
 /// How many states of a program that goes in circles are lost, if each state tries its choices in an order
 /// that `salt` gives.
-fn lost_in_circles(program: &registers::Program, salt: u64, broken: Broken) -> u64 {
-    let survey = |reductions| {
-        let explorer = program.explorer().reductions(reductions).broken(broken);
+fn states_lost_in_cycles(program: &registers::Program, salt: u64, bug: InjectedBug) -> u64 {
+    let outcomes = |reductions| {
+        let explorer = program.explorer().reductions(reductions).injected_bug(bug);
         explorer
             .shuffled(salt)
-            .survey()
+            .outcomes()
             .expect("it can be explored")
     };
-    survey(Reductions::NONE).states - survey(SLEEP_SETS).states
+    outcomes(Reductions::NONE).states - outcomes(SLEEP_SETS).states
 }
 
 #[test]
-fn states_that_are_reached_again_with_less_asleep_are_expanded_again() {
+fn states_revisited_with_a_smaller_sleep_set_are_expanded_again() {
     let mut runner = TestRunner::new_with_rng(Config::default(), rng());
     let programs = registers::programs();
     for _ in 0..2_000 {
         let program = programs.new_tree(&mut runner).expect("a program").current();
         assert_eq!(
-            lost_in_circles(&program, 0, Broken::Nothing),
+            states_lost_in_cycles(&program, 0, InjectedBug::Nothing),
             0,
             "{program:?}"
         );
     }
     // Few programs need the rule, and those in few orders: about one order in twenty here.
-    let program = registers::Program::that_needs_re_expansion();
-    let lost = |broken| (0..400).any(|salt| lost_in_circles(&program, salt, broken) > 0);
-    assert!(!lost(Broken::Nothing));
-    assert!(lost(Broken::ReExpansion));
+    let program = registers::Program::needing_re_expansion();
+    let lost = |bug| (0..400).any(|salt| states_lost_in_cycles(&program, salt, bug) > 0);
+    assert!(!lost(InjectedBug::Nothing));
+    assert!(lost(InjectedBug::ReExpansion));
 }
 
 #[test]
-fn reads_that_do_not_count_lose_something() {
-    assert!(loses(300, &programs::sql(), Broken::Reads));
+fn ignoring_reads_is_unsound() {
+    assert!(loses_outcome(300, &programs::sql(), InjectedBug::Reads));
 }
 
 #[test]
-fn invisible_steps_that_read_what_others_write_lose_something() {
+fn invisible_steps_with_shared_reads_are_unsound() {
     // The second look takes no lock that the transaction does not hold already: it only reads.
     let looks = |mut worker: Worker| async move {
         let mut session = worker.session();
-        session.exec("BEGIN", &[]).await?;
+        session.execute("BEGIN", &[]).await?;
         let query = "SELECT n FROM t";
-        let first = session.exec(query, &[]).await?.rows;
-        let second = session.exec(query, &[]).await?.rows;
+        let first = session.execute(query, &[]).await?.rows;
+        let second = session.execute(query, &[]).await?.rows;
         assert_eq!(first, second, "the row has changed");
-        session.exec("COMMIT", &[]).await.map(|_| ())
+        session.execute("COMMIT", &[]).await.map(|_| ())
     };
     let writes = |mut worker: Worker| async move {
         let mut session = worker.session();
-        session.exec("UPDATE t SET n = 2", &[]).await.map(|_| ())
+        session.execute("UPDATE t SET n = 2", &[]).await.map(|_| ())
     };
-    let survey = |broken| {
+    let outcomes = |bug| {
         let explorer = Explorer::new(Postgres::default())
             .setup("CREATE TABLE t (n int); INSERT INTO t VALUES (1)")
             .process("looks", looks)
             .process("writes", writes)
-            .without_contention();
-        let explorer = explorer.reductions(INVISIBLE_STEPS).broken(broken);
-        explorer.survey().expect("it can be explored").violated
+            .allow_no_contention();
+        let explorer = explorer.reductions(INVISIBLE_STEPS).injected_bug(bug);
+        explorer.outcomes().expect("it can be explored").violated
     };
-    assert!(survey(Broken::Nothing).contains_key("panic"));
-    assert!(survey(Broken::PrivateReads).is_empty());
+    assert!(outcomes(InjectedBug::Nothing).contains_key("panic"));
+    assert!(outcomes(InjectedBug::PrivateReads).is_empty());
 }
 
 fn workers(n: usize, m: u8, crashes: u32) -> Explorer {
@@ -560,7 +577,7 @@ fn workers(n: usize, m: u8, crashes: u32) -> Explorer {
             crashes,
             ..Bounds::default()
         })
-        .prompt_notice()
+        .detect_crashes_immediately()
 }
 
 /// The second process is faster than the first.
@@ -573,24 +590,31 @@ impl Monitor for SecondFirst {
         "the first one is first"
     }
 
-    fn start(&self) -> u8 {
+    fn initial_state(&self) -> u8 {
         0
     }
 
-    fn see(&self, first: &mut u8, seen: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
-        let Some(process) = seen.process.filter(|_| !self.ignores(seen)) else {
-            return Remark::Fine;
+    fn observe(
+        &self,
+        first: &mut u8,
+        observation: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        let Some(process) = observation.process.filter(|_| !self.ignores(observation)) else {
+            return MonitorResult::Ok;
         };
         match *first {
             0 => *first = process.0 + 1,
-            2 if process.0 == 0 => return Remark::Violated("the second was faster".to_owned()),
+            2 if process.0 == 0 => {
+                return MonitorResult::Violated("the second was faster".to_owned());
+            }
             _ => {}
         }
-        Remark::Fine
+        MonitorResult::Ok
     }
 
-    fn ignores(&self, seen: &Seen<'_>) -> bool {
-        !matches!(seen.what, What::Statement { .. })
+    fn ignores(&self, observation: &Observation<'_>) -> bool {
+        !matches!(observation.kind, ObservationKind::Statement { .. })
     }
 }
 
@@ -599,77 +623,77 @@ fn events_that_a_monitor_sees_are_tried_in_every_order() {
     // A statement that touches nothing: only the monitor sees in which order they come.
     let once = |mut worker: Worker| async move {
         let mut session = worker.session();
-        session.exec("update $1", &[]).await.map(|_| ())
+        session.execute("update $1", &[]).await.map(|_| ())
     };
-    let survey = |broken| {
+    let outcomes = |bug| {
         let explorer = Explorer::new(Toy::new(1))
             .process("a", once)
             .process("b", once);
-        let explorer = explorer.monitor(SecondFirst).broken(broken);
-        explorer.survey().expect("it can be explored")
+        let explorer = explorer.monitor(SecondFirst).injected_bug(bug);
+        explorer.outcomes().expect("it can be explored")
     };
-    assert_eq!(survey(Broken::Nothing).violated.len(), 1);
-    assert!(survey(Broken::Monitors).violated.is_empty());
+    assert_eq!(outcomes(InjectedBug::Nothing).violated.len(), 1);
+    assert!(outcomes(InjectedBug::Monitors).violated.is_empty());
 }
 
 /// A small footprint is noticed in debug builds, where what sleeps must stay possible.
 #[test]
 #[cfg(debug_assertions)]
 fn crashes_that_share_a_budget_depend_on_each_other() {
-    assert!(loses(300, &programs::toy(), Broken::Budgets));
+    assert!(loses_outcome(300, &programs::toy(), InjectedBug::Budgets));
 }
 
 #[test]
-fn a_loop_that_nobody_sees_puts_nobody_off() {
+fn invisible_cycle_does_not_postpone_other_processes() {
     let idle = |mut worker: Worker, (): ()| async move {
         let mut session = worker.session();
         session
-            .exec("update $1", &[])
+            .execute("update $1", &[])
             .await
             .map(|_| Control::Again(()))
     };
     let claims = |mut worker: Worker| async move {
         let mut session = worker.session();
-        session.exec("claim", &[]).await?;
-        session.exec("commit", &[]).await.map(|_| ())
+        session.execute("claim", &[]).await?;
+        session.execute("commit", &[]).await.map(|_| ())
     };
-    let survey = |broken| {
+    let outcomes = |bug| {
         let explorer = Explorer::new(Toy::new(1))
             .steps("idle", (), idle)
             .process("claims", claims)
-            .always("nothing runs", "running");
-        let explorer = explorer.reductions(INVISIBLE_STEPS).broken(broken);
-        explorer.survey().expect("it can be explored").violated
+            .never("nothing runs", "running");
+        let explorer = explorer.reductions(INVISIBLE_STEPS).injected_bug(bug);
+        explorer.outcomes().expect("it can be explored").violated
     };
-    assert!(survey(Broken::Nothing).contains_key("nothing runs"));
-    assert!(survey(Broken::Cycles).is_empty());
+    assert!(outcomes(InjectedBug::Nothing).contains_key("nothing runs"));
+    assert!(outcomes(InjectedBug::Cycles).is_empty());
 }
 
 /// Somebody finds no job, and after that the second statement of another one fails.
 struct FailsLate;
 
 impl FailsLate {
-    fn finds_nothing(seen: &Seen<'_>) -> bool {
-        let What::Statement {
-            answer: Some(Answer::Exec(Ok(reply))),
+    fn finds_nothing(observation: &Observation<'_>) -> bool {
+        let ObservationKind::Statement {
+            response: Some(Response::Exec(Ok(reply))),
             ..
-        } = seen.what
+        } = observation.kind
         else {
             return false;
         };
-        seen.name == "claims" && &*reply.tag == "SELECT" && reply.rows.is_empty()
+        observation.name == "claims" && &*reply.tag == "SELECT" && reply.rows.is_empty()
     }
 
-    fn fails(seen: &Seen<'_>) -> bool {
-        let What::Statement {
-            answer: Some(Answer::Exec(answer)),
+    fn fails(observation: &Observation<'_>) -> bool {
+        let ObservationKind::Statement {
+            response: Some(Response::Exec(answer)),
             ..
-        } = seen.what
+        } = observation.kind
         else {
             return false;
         };
-        let second = matches!(seen.choice, Choice::Step(_, request) if request.0 == 1);
-        seen.name == "marks" && answer.is_err() && second
+        let second = matches!(observation.choice, Choice::Step(_, request) if request.0 == 1);
+        observation.name == "marks" && answer.is_err() && second
     }
 }
 
@@ -680,36 +704,41 @@ impl Monitor for FailsLate {
         "nobody fails late"
     }
 
-    fn start(&self) -> bool {
+    fn initial_state(&self) -> bool {
         false
     }
 
-    fn see(&self, found_nothing: &mut bool, seen: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
-        *found_nothing |= FailsLate::finds_nothing(seen);
-        match *found_nothing && FailsLate::fails(seen) {
-            true => Remark::Violated("it failed".to_owned()),
-            false => Remark::Fine,
+    fn observe(
+        &self,
+        found_nothing: &mut bool,
+        observation: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        *found_nothing |= FailsLate::finds_nothing(observation);
+        match *found_nothing && FailsLate::fails(observation) {
+            true => MonitorResult::Violated("it failed".to_owned()),
+            false => MonitorResult::Ok,
         }
     }
 
-    fn ignores(&self, seen: &Seen<'_>) -> bool {
-        !FailsLate::finds_nothing(seen) && !FailsLate::fails(seen)
+    fn ignores(&self, observation: &Observation<'_>) -> bool {
+        !FailsLate::finds_nothing(observation) && !FailsLate::fails(observation)
     }
 }
 
 #[test]
-fn a_fault_may_come_before_a_step_that_nobody_sees() {
+fn fault_may_precede_an_invisible_step() {
     let marks = |mut worker: Worker| async move {
         let mut session = worker.session();
         for text in ["claim", "update $1"] {
-            let _ = session.exec(text, &[]).await;
+            let _ = session.execute(text, &[]).await;
         }
     };
     let claims = |mut worker: Worker| async move {
         let mut session = worker.session();
-        let _ = session.exec("claim", &[]).await;
+        let _ = session.execute("claim", &[]).await;
     };
-    let survey = |broken| {
+    let outcomes = |bug| {
         let explorer = Explorer::new(Toy::new(1))
             .process("marks", marks)
             .process("claims", claims)
@@ -718,28 +747,28 @@ fn a_fault_may_come_before_a_step_that_nobody_sees() {
                 kills: 1,
                 ..Bounds::default()
             });
-        let explorer = explorer.reductions(INVISIBLE_STEPS).broken(broken);
-        explorer.survey().expect("it can be explored").violated
+        let explorer = explorer.reductions(INVISIBLE_STEPS).injected_bug(bug);
+        explorer.outcomes().expect("it can be explored").violated
     };
-    assert!(survey(Broken::Nothing).contains_key("nobody fails late"));
-    assert!(survey(Broken::FaultsFirst).is_empty());
+    assert!(outcomes(InjectedBug::Nothing).contains_key("nobody fails late"));
+    assert!(outcomes(InjectedBug::FaultsFirst).is_empty());
 }
 
 /// The clock stands still once nobody has work left, so the last step of a process lets it move behind what the
 /// others have done.
 #[test]
-fn the_clock_may_move_before_a_last_step_that_nobody_sees() {
+fn clock_may_advance_before_an_invisible_last_step() {
     // There is nothing to roll back: neither reads nor writes anything.
     let idles = |mut worker: Worker| async move {
         let mut session = worker.session();
-        let _ = session.exec("ROLLBACK", &[]).await;
+        let _ = session.execute("ROLLBACK", &[]).await;
     };
     let takes = |mut worker: Worker| async move {
         let mut session = worker.session();
         let take = "UPDATE lease SET until = now() + interval '10 s'";
-        let _ = session.exec(take, &[]).await;
+        let _ = session.execute(take, &[]).await;
     };
-    let survey = |broken| {
+    let outcomes = |bug| {
         let explorer = Explorer::new(Postgres::default())
             .setup("CREATE TABLE lease (until timestamptz); INSERT INTO lease VALUES (NULL)")
             .process("idles", idles)
@@ -749,50 +778,54 @@ fn the_clock_may_move_before_a_last_step_that_nobody_sees() {
                 clock: 1,
                 ..Bounds::default()
             });
-        let explorer = explorer.reductions(INVISIBLE_STEPS).broken(broken);
-        explorer.survey().expect("it can be explored").violated
+        let explorer = explorer.reductions(INVISIBLE_STEPS).injected_bug(bug);
+        explorer.outcomes().expect("it can be explored").violated
     };
-    assert!(survey(Broken::Nothing).contains_key("it is held"));
-    assert!(survey(Broken::LastSteps).is_empty());
+    assert!(outcomes(InjectedBug::Nothing).contains_key("it is held"));
+    assert!(outcomes(InjectedBug::LastSteps).is_empty());
 }
 
 #[test]
-fn a_worker_that_looks_at_its_name_is_not_exchanged() {
+fn worker_that_reads_its_name_is_not_symmetric() {
     // The second worker alone commits; who it is shows after two statements.
     let step = |mut worker: Worker| async move {
         let mut session = worker.session();
-        session.exec("claim", &[]).await?;
-        session.exec("update $1", &[]).await?;
+        session.execute("claim", &[]).await?;
+        session.execute("update $1", &[]).await?;
         if &*worker.name() == "worker-2" {
-            session.exec("commit", &[]).await?;
+            session.execute("commit", &[]).await?;
         }
         Ok::<(), rowlock_model::DbError>(())
     };
-    let survey = |broken| {
+    let outcomes = |bug| {
         let explorer = Explorer::new(Toy::new(1))
             .process("worker", step)
             .count(2)
-            .always("nothing runs", "running");
-        let explorer = explorer.reductions(SYMMETRY).broken(broken);
-        explorer.survey().expect("it can be explored").violated
+            .never("nothing runs", "running");
+        let explorer = explorer.reductions(SYMMETRY).injected_bug(bug);
+        explorer.outcomes().expect("it can be explored").violated
     };
-    assert!(survey(Broken::Nothing).contains_key("nothing runs"));
-    assert!(survey(Broken::Names).is_empty());
+    assert!(outcomes(InjectedBug::Nothing).contains_key("nothing runs"));
+    assert!(outcomes(InjectedBug::Names).is_empty());
 }
 
 /// Two processes insert a row each, and a third one reads the table as it lies there, or sorted.
-fn inserts_and_reads(query: &'static str, reductions: Reductions, broken: Broken) -> Survey {
+fn insert_and_read_outcomes(
+    query: &'static str,
+    reductions: Reductions,
+    bug: InjectedBug,
+) -> OutcomeSet {
     let inserts = |id: i64| {
         move |mut worker: Worker| async move {
             let mut session = worker.session();
             let args = [rowlock_model::Value::Int(id)];
-            session.exec("INSERT INTO t VALUES ($1)", &args).await?;
+            session.execute("INSERT INTO t VALUES ($1)", &args).await?;
             Ok::<(), rowlock_model::DbError>(())
         }
     };
     let reads = move |mut worker: Worker| async move {
         let mut session = worker.session();
-        let reply = session.exec(query, &[]).await?;
+        let reply = session.execute(query, &[]).await?;
         let ids: Vec<Option<i64>> = reply.rows.iter().map(|row| row[0].as_int()).collect();
         assert_ne!(ids, [Some(2), Some(1)], "the second one was first");
         Ok::<(), rowlock_model::DbError>(())
@@ -802,29 +835,29 @@ fn inserts_and_reads(query: &'static str, reductions: Reductions, broken: Broken
         .process("one", inserts(1))
         .process("two", inserts(2))
         .process("reads", reads)
-        .without_contention()
+        .allow_no_contention()
         .reductions(reductions)
-        .broken(broken)
-        .survey()
+        .injected_bug(bug)
+        .outcomes()
         .expect("it can be explored")
 }
 
 #[test]
-fn whoever_reads_a_table_as_it_lies_there_sees_every_order_of_its_rows() {
+fn unsorted_scan_observes_every_row_order() {
     let unsorted = "SELECT id FROM t";
     for reductions in [Reductions::NONE, ROW_ORDER, Reductions::ALL] {
-        let found = inserts_and_reads(unsorted, reductions, Broken::Nothing);
+        let found = insert_and_read_outcomes(unsorted, reductions, InjectedBug::Nothing);
         assert!(found.violated.contains_key("panic"), "{reductions:?}");
     }
-    let found = inserts_and_reads(unsorted, ROW_ORDER, Broken::RowOrder);
+    let found = insert_and_read_outcomes(unsorted, ROW_ORDER, InjectedBug::RowOrder);
     assert!(found.violated.is_empty());
 }
 
 #[test]
-fn an_order_of_rows_that_nobody_sees_makes_no_states() {
+fn unobserved_row_order_adds_no_states() {
     let sorted = "SELECT id FROM t ORDER BY id";
-    let all = inserts_and_reads(sorted, Reductions::NONE, Broken::Nothing);
-    let some = inserts_and_reads(sorted, ROW_ORDER, Broken::Nothing);
+    let all = insert_and_read_outcomes(sorted, Reductions::NONE, InjectedBug::Nothing);
+    let some = insert_and_read_outcomes(sorted, ROW_ORDER, InjectedBug::Nothing);
     assert!(all.violated.is_empty() && some.violated.is_empty());
     compare_exactly(&all, &some, "the order of rows").unwrap_or_else(|lost| panic!("{lost}"));
     assert!(
@@ -836,11 +869,11 @@ fn an_order_of_rows_that_nobody_sees_makes_no_states() {
 }
 
 /// Somebody takes a lease when it has run out, and somebody else does something to whoever holds it.
-fn takes_and_looks(look: &'static str, reductions: Reductions, broken: Broken) -> Survey {
+fn lease_outcomes(look: &'static str, reductions: Reductions, bug: InjectedBug) -> OutcomeSet {
     let runs = |text: &'static str| {
         move |mut worker: Worker| async move {
             let mut session = worker.session();
-            session.exec(text, &[]).await.map(|_| ())
+            session.execute(text, &[]).await.map(|_| ())
         }
     };
     const TAKES: &str = "UPDATE lease SET until = now() + interval '10 s' WHERE until <= now()";
@@ -851,40 +884,40 @@ fn takes_and_looks(look: &'static str, reductions: Reductions, broken: Broken) -
         )
         .process("takes", runs(TAKES))
         .process("looks", runs(look))
-        .without_contention()
-        .always("nothing is seen", "SELECT n FROM lease WHERE n > 0")
+        .allow_no_contention()
+        .never("nothing is seen", "SELECT n FROM lease WHERE n > 0")
         .bounds(Bounds {
             clock: 1,
             ..Bounds::default()
         })
         .reductions(reductions)
-        .broken(broken)
-        .survey()
+        .injected_bug(bug)
+        .outcomes()
         .expect("it can be explored")
 }
 
 #[test]
-fn whoever_goes_by_the_clock_sees_every_time() {
+fn absolute_time_comparison_observes_every_timestamp() {
     // The clock stops where the lease runs out, and a little later; once it is taken again, only a look at the
     // clock tells which it was.
     let looks = "UPDATE lease SET n = 1 WHERE until > now() AND \
                  now() BETWEEN '2030-01-01 00:00:01.0005+00' AND '2030-01-01 00:00:02+00'";
-    for reductions in [Reductions::NONE, RELATIVE_TIMES, EVERY_ONE] {
-        let found = takes_and_looks(looks, reductions, Broken::Nothing);
+    for reductions in [Reductions::NONE, RELATIVE_TIMES, ALL_WITH_RELATIVE_TIMES] {
+        let found = lease_outcomes(looks, reductions, InjectedBug::Nothing);
         assert!(
             found.violated.contains_key("nothing is seen"),
             "{reductions:?}"
         );
     }
-    let found = takes_and_looks(looks, RELATIVE_TIMES, Broken::Clock);
+    let found = lease_outcomes(looks, RELATIVE_TIMES, InjectedBug::Clock);
     assert!(found.violated.is_empty());
 }
 
 #[test]
-fn what_time_it_is_makes_no_states_if_nobody_sees_it() {
+fn unobserved_absolute_time_adds_no_states() {
     let looks = "UPDATE lease SET n = 0 WHERE until > now() + interval '3 s'";
-    let all = takes_and_looks(looks, Reductions::NONE, Broken::Nothing);
-    let some = takes_and_looks(looks, RELATIVE_TIMES, Broken::Nothing);
+    let all = lease_outcomes(looks, Reductions::NONE, InjectedBug::Nothing);
+    let some = lease_outcomes(looks, RELATIVE_TIMES, InjectedBug::Nothing);
     compare_exactly(&all, &some, "relative times").unwrap_or_else(|lost| panic!("{lost}"));
     assert!(
         some.states < all.states,
@@ -895,41 +928,41 @@ fn what_time_it_is_makes_no_states_if_nobody_sees_it() {
 }
 
 #[test]
-fn a_transaction_begins_before_and_after_the_clock_moves() {
+fn transaction_begins_before_and_after_a_clock_advance() {
     // `now()` is the time of its beginning.
     let takes = |mut worker: Worker| async move {
         let mut session = worker.session();
-        session.exec("BEGIN", &[]).await?;
+        session.execute("BEGIN", &[]).await?;
         let take = "UPDATE lease SET n = n + 1 WHERE until <= now()";
-        session.exec(take, &[]).await?;
-        session.exec("COMMIT", &[]).await.map(|_| ())
+        session.execute(take, &[]).await?;
+        session.execute("COMMIT", &[]).await.map(|_| ())
     };
-    let survey = |reductions| {
+    let outcomes = |reductions| {
         let explorer = Explorer::new(Postgres::default())
             .setup(
                 "CREATE TABLE lease (n int, until timestamptz); \
                  INSERT INTO lease VALUES (0, now() + interval '1 s')",
             )
             .process("takes", takes)
-            .without_contention()
-            .always("nobody takes it", "SELECT n FROM lease WHERE n > 0")
+            .allow_no_contention()
+            .never("nobody takes it", "SELECT n FROM lease WHERE n > 0")
             .bounds(Bounds {
                 clock: 1,
                 ..Bounds::default()
             });
         let explorer = explorer.reductions(reductions);
-        explorer.survey().expect("it can be explored").violated
+        explorer.outcomes().expect("it can be explored").violated
     };
     for reductions in [Reductions::NONE, INVISIBLE_STEPS, Reductions::ALL] {
         assert!(
-            survey(reductions).contains_key("nobody takes it"),
+            outcomes(reductions).contains_key("nobody takes it"),
             "{reductions:?}"
         );
     }
 }
 
 #[test]
-fn whoever_stores_the_time_depends_on_who_began_just_now() {
+fn storing_the_time_depends_on_concurrent_transaction_starts() {
     // Nobody else begins in the instant in which an open transaction began, also if it then finds nothing to
     // write: the clock goes on before it.
     const TAKES: &str = "UPDATE lease SET until = now() + interval '10 s' WHERE until <= now()";
@@ -937,12 +970,12 @@ fn whoever_stores_the_time_depends_on_who_began_just_now() {
         move |mut worker: Worker| async move {
             let mut session = worker.session();
             for statement in statements {
-                session.exec(statement, &[]).await?;
+                session.execute(statement, &[]).await?;
             }
             Ok::<(), rowlock_model::DbError>(())
         }
     };
-    let survey = |reductions| {
+    let outcomes = |reductions| {
         let explorer = Explorer::new(Postgres::default())
             .setup(
                 "CREATE TABLE lease (until timestamptz); \
@@ -950,20 +983,20 @@ fn whoever_stores_the_time_depends_on_who_began_just_now() {
             )
             .process("at once", runs(&[TAKES]))
             .process("in a block", runs(&["BEGIN", TAKES, "COMMIT"]))
-            .without_contention()
+            .allow_no_contention()
             .reductions(reductions);
-        explorer.survey().expect("it can be explored")
+        explorer.outcomes().expect("it can be explored")
     };
-    let all = survey(Reductions::NONE);
+    let all = outcomes(Reductions::NONE);
     for reductions in [SLEEP_SETS, INVISIBLE_STEPS, Reductions::ALL] {
-        compare_exactly(&all, &survey(reductions), "the beginning")
+        compare_exactly(&all, &outcomes(reductions), "the beginning")
             .unwrap_or_else(|lost| panic!("{lost}"));
     }
 }
 
 /// The smallest numbers that are known for these sizes, from a model written for the purpose.
 #[test]
-fn workers_that_claim_are_reduced_as_far_as_a_model_of_them() {
+fn claim_workers_are_reduced_as_far_as_the_reference_model() {
     let cases = [
         // workers, rows, transitions with sleep sets, states with invisible steps, with symmetry,
         // with both
@@ -973,19 +1006,19 @@ fn workers_that_claim_are_reduced_as_far_as_a_model_of_them() {
         (4, 4, 25_293, 4_516, 597, 269),
     ];
     for (n, m, sleep, invisible, symmetry, both) in cases {
-        let survey = |reductions| {
+        let outcomes = |reductions| {
             let explorer = workers(n, m, 0).reductions(reductions);
-            explorer.survey().expect("it can be explored")
+            explorer.outcomes().expect("it can be explored")
         };
-        let found = survey(SLEEP_SETS).transitions;
+        let found = outcomes(SLEEP_SETS).transitions;
         assert!(found <= sleep, "({n},{m}): {found} transitions");
-        let found = survey(INVISIBLE_STEPS).states;
+        let found = outcomes(INVISIBLE_STEPS).states;
         assert!(
             found <= invisible,
             "({n},{m}): {found} with invisible steps"
         );
-        assert_eq!(survey(SYMMETRY).states, symmetry, "({n},{m})");
-        let found = survey(Reductions {
+        assert_eq!(outcomes(SYMMETRY).states, symmetry, "({n},{m})");
+        let found = outcomes(Reductions {
             sleep_sets: false,
             ..Reductions::ALL
         });
@@ -1001,18 +1034,18 @@ fn workers_that_claim_are_reduced_as_far_as_a_model_of_them() {
 fn workers_that_claim_lose_nothing() {
     for (n, m) in [(3, 2), (3, 4), (4, 3)] {
         for crashes in 0..=2 {
-            let survey = |reductions| {
+            let outcomes = |reductions| {
                 let explorer = workers(n, m, crashes).reductions(reductions);
-                explorer.survey().expect("it can be explored")
+                explorer.outcomes().expect("it can be explored")
             };
-            let all = survey(Reductions::NONE);
-            let sleep = survey(SLEEP_SETS);
+            let all = outcomes(Reductions::NONE);
+            let sleep = outcomes(SLEEP_SETS);
             assert_eq!(sleep.states, all.states, "({n},{m},{crashes})");
             for reductions in [SLEEP_SETS, INVISIBLE_STEPS, SYMMETRY, Reductions::ALL] {
-                let some = survey(reductions);
-                let what = format!("({n},{m},{crashes}) {reductions:?}");
-                compare(&all, &some, &what).unwrap_or_else(|lost| panic!("{lost}"));
-                println!("{what}: {} {}", some.states, some.transitions);
+                let some = outcomes(reductions);
+                let label = format!("({n},{m},{crashes}) {reductions:?}");
+                compare(&all, &some, &label).unwrap_or_else(|lost| panic!("{lost}"));
+                println!("{label}: {} {}", some.states, some.transitions);
             }
         }
     }
@@ -1020,17 +1053,17 @@ fn workers_that_claim_lose_nothing() {
 
 /// A survey that is cut short must not look like one that has found nothing.
 #[test]
-fn a_survey_says_what_is_not_modelled() {
+fn outcomes_reports_unsupported_statements() {
     const REFUSED: &str = "CREATE PUBLICATION p";
     let asks = |mut worker: Worker| async move {
-        let _ = worker.session().exec(REFUSED, &[]).await;
+        let _ = worker.session().execute(REFUSED, &[]).await;
     };
     let new = || Explorer::new(Postgres::default());
     for explorer in [new().process("a", asks), new().setup(REFUSED)] {
-        let survey = explorer.survey();
+        let outcomes = explorer.outcomes();
         assert!(
-            matches!(survey, Err(ExploreError::Unsupported(_))),
-            "{survey:?}"
+            matches!(outcomes, Err(ExploreError::Unsupported(_))),
+            "{outcomes:?}"
         );
     }
 }

@@ -11,9 +11,9 @@ use rowlock_engine::database::Engine;
 use rowlock_explorer::{Explorer, Reductions, Worker};
 use rowlock_model::{Dialect, Session as _};
 
-use super::{check, on_server, quick, rng, rng_of_the_long_tests};
+use super::{check, long_test_rng, on_server, quick, rng};
 
-const EVERYWHERE: &[&str] = &[
+const COMMON: &[&str] = &[
     "BEGIN",
     "COMMIT",
     "ROLLBACK",
@@ -137,13 +137,13 @@ fn programs(dialect: Dialect) -> impl Strategy<Value = Program> {
         Dialect::MySql | Dialect::MariaDb => INNODB,
         Dialect::Sqlite => SQLITE,
     };
-    let statement = prop_oneof![1 => Just("BEGIN"), 4 => select(EVERYWHERE), 4 => select(own)];
+    let statement = prop_oneof![1 => Just("BEGIN"), 4 => select(COMMON), 4 => select(own)];
     let sessions = prop::collection::vec(prop::collection::vec(statement, 1..=4), 2);
     sessions.prop_map(move |sessions| Program { dialect, sessions })
 }
 
 /// Everything that a session may have been answered so far; without reductions, of every interleaving by itself.
-fn answers<D: Engine + Clone>(
+fn possible_results<D: Engine + Clone>(
     mut db: D,
     program: &Program,
     reductions: Option<Reductions>,
@@ -158,7 +158,7 @@ fn answers<D: Engine + Clone>(
     for statement in program.sessions.iter().flatten() {
         db.prepare(statement);
     }
-    let mut explorer = Explorer::new(db).setup(setup).may_hang();
+    let mut explorer = Explorer::new(db).setup(setup).allow_blocked_forever();
     let all = Rc::new(RefCell::new(BTreeSet::new()));
     for (at, statements) in program.sessions.iter().cloned().enumerate() {
         let all = Rc::clone(&all);
@@ -166,25 +166,29 @@ fn answers<D: Engine + Clone>(
             let (all, statements) = (Rc::clone(&all), statements.clone());
             async move {
                 let mut session = worker.session();
-                let mut heard = Vec::new();
+                let mut results = Vec::new();
                 for statement in statements {
-                    let answer = session.exec(statement, &[]).await;
-                    heard.push(answer.map(|r| (r.affected, r.rows)).map_err(|e| e.code));
-                    all.borrow_mut().insert(format!("p{at}: {heard:?}"));
+                    let result = session.execute(statement, &[]).await;
+                    results.push(result.map(|r| (r.affected, r.rows)).map_err(|e| e.code));
+                    all.borrow_mut().insert(format!("p{at}: {results:?}"));
                 }
             }
         });
     }
     let survey = match reductions {
-        Some(reductions) => explorer.reductions(reductions).survey().map(Some),
+        Some(reductions) => explorer.reductions(reductions).outcomes().map(Some),
         None => explorer.enumerate(u64::MAX),
     };
     survey.map_err(|error| error.to_string())?;
     Ok(all.take())
 }
 
-fn judge(program: &Program) -> Result<(), String> {
-    let with = |reductions| on_server!(program.dialect, |db| answers(db, program, reductions));
+fn check_no_result_is_lost(program: &Program) -> Result<(), String> {
+    let with = |reductions| {
+        on_server!(program.dialect, |db| possible_results(
+            db, program, reductions
+        ))
+    };
     let all = with(None)?;
     for reductions in [Reductions::NONE, Reductions::ALL] {
         if let Some(lost) = all.difference(&with(Some(reductions))?).next() {
@@ -194,7 +198,7 @@ fn judge(program: &Program) -> Result<(), String> {
     Ok(())
 }
 
-fn everywhere() -> impl Strategy<Value = Program> {
+fn programs_for_any_dialect() -> impl Strategy<Value = Program> {
     prop_oneof![
         programs(Dialect::Postgres),
         programs(Dialect::MySql),
@@ -204,12 +208,22 @@ fn everywhere() -> impl Strategy<Value = Program> {
 }
 
 #[test]
-fn random_rare_statements_lose_no_answer() {
-    check(quick(3_000), rng(), &everywhere(), judge);
+fn random_rare_statements_lose_no_result() {
+    check(
+        quick(3_000),
+        rng(),
+        &programs_for_any_dialect(),
+        check_no_result_is_lost,
+    );
 }
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn many_random_rare_statements_lose_no_answer() {
-    check(100_000, rng_of_the_long_tests(), &everywhere(), judge);
+fn many_random_rare_statements_lose_no_result() {
+    check(
+        100_000,
+        long_test_rng(),
+        &programs_for_any_dialect(),
+        check_no_result_is_lost,
+    );
 }

@@ -5,26 +5,26 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use rowlock_engine::database::Abstraction;
 use rowlock_engine::database::Audit;
 use rowlock_engine::database::Backtrack;
 use rowlock_engine::database::Configure;
-use rowlock_engine::database::Matters;
-use rowlock_engine::database::Memory;
+use rowlock_engine::database::MemoMode;
 use rowlock_engine::database::Pause;
 use rowlock_engine::database::Reduce;
 use rowlock_engine::database::Renaming;
-use rowlock_engine::database::Submitted;
+use rowlock_engine::database::SubmitResult;
 use rowlock_engine::database::query_committed;
 use rowlock_engine::database::{
-    Answer, Database, Footprint, Internal, Mark, Progress, Request, StatementId, Wait,
+    Database, Footprint, Mark, Progress, Request, Response, ServerEvent, StatementId, Wait,
 };
-use rowlock_engine::trace::Chance;
 use rowlock_engine::trace::Tracer;
+use rowlock_engine::trace::VolatileInputs;
 use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
 use rowlock_model::Row;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Dialect, Isolation, Reply, Session as _, Value};
+use rowlock_model::{DbError, Dialect, Isolation, QueryResult, Session as _, Value};
 
 /// How many registers there are.
 const REGISTERS: usize = 3;
@@ -40,22 +40,22 @@ pub(crate) struct Registers {
 }
 
 impl Registers {
-    fn exec(&mut self, statement: StatementId, args: &[Value]) -> Reply {
+    fn exec(&mut self, statement: StatementId, args: &[Value]) -> QueryResult {
         let argument = |at: usize| args.get(at).and_then(Value::as_int).unwrap_or(0);
         let register = argument(0) as usize;
         let name = Footprint::SHARED_BELOW + register as u64;
         if &*self.texts[statement.0 as usize] == "read" {
             self.footprint.reads = vec![name];
             let bit = Value::Int(i64::from(self.bits[register]));
-            return Reply {
+            return QueryResult {
                 rows: Arc::new([Arc::new([bit])]),
-                ..Reply::tag("READ")
+                ..QueryResult::tag("READ")
             };
         }
         self.footprint.writes = vec![name];
         self.undo.push((register, self.bits[register]));
         self.bits[register] = argument(1) != 0;
-        Reply::tag("WRITE")
+        QueryResult::tag("WRITE")
     }
 }
 
@@ -69,11 +69,11 @@ impl Database for Registers {
         SessionId(self.sessions - 1)
     }
 
-    fn name_client(&mut self, _session: SessionId, _name: &str) {}
+    fn set_client_name(&mut self, _session: SessionId, _name: &str) {}
 
     fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
         let session = self.connect(isolation);
-        self.name_client(session, name);
+        self.set_client_name(session, name);
         session
     }
 
@@ -92,17 +92,17 @@ impl Database for Registers {
     fn submit(&mut self, _: SessionId, request: &Request) -> Progress {
         match request {
             Request::Exec(statement, args) => {
-                Progress::Done(Answer::Exec(Ok(self.exec(*statement, args))))
+                Progress::Done(Response::Exec(Ok(self.exec(*statement, args))))
             }
             Request::Batch(_) => panic!("there are no scripts"),
         }
     }
 
-    fn internal(&mut self, event: Internal) -> Progress {
+    fn apply_event(&mut self, event: ServerEvent) -> Progress {
         panic!("{event:?}: nobody waits")
     }
 
-    fn pending(&self, _: &mut Vec<Internal>) {}
+    fn pending(&self, _: &mut Vec<ServerEvent>) {}
 
     fn terminate(&mut self, _: SessionId) {}
 
@@ -110,7 +110,7 @@ impl Database for Registers {
         false
     }
 
-    fn is_gone(&self, _: SessionId) -> bool {
+    fn is_terminated(&self, _: SessionId) -> bool {
         false
     }
 
@@ -140,7 +140,7 @@ impl Database for Registers {
 }
 
 impl Configure for Registers {
-    fn pool(&mut self, size: u8) -> Result<(), DbError> {
+    fn set_pool_size(&mut self, size: u8) -> Result<(), DbError> {
         match size {
             0 => Ok(()),
             _ => Err(DbError::unsupported(
@@ -154,13 +154,13 @@ impl Configure for Registers {
         0
     }
 
-    fn count_found_rows(&mut self, _found_rows: bool) {}
+    fn set_found_rows(&mut self, _found_rows: bool) {}
 
     fn counts_found_rows(&self) -> bool {
         false
     }
 
-    fn keep_views(&mut self) {}
+    fn enable_system_views(&mut self) {}
 
     fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
         match granularity {
@@ -178,11 +178,11 @@ impl Audit for Registers {
         false
     }
 
-    fn leftovers(&self, _session: SessionId) -> Vec<String> {
+    fn held_resources(&self, _session: SessionId) -> Vec<String> {
         Vec::new()
     }
 
-    fn left_in_pool(&self) -> Vec<String> {
+    fn pool_held_resources(&self) -> Vec<String> {
         Vec::new()
     }
 
@@ -194,13 +194,13 @@ impl Audit for Registers {
         None
     }
 
-    fn repeat(&mut self, _session: SessionId, _chance: Chance) {}
+    fn replay_inputs(&mut self, _session: SessionId, _chance: VolatileInputs) {}
 
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         query_committed(self, query, args)
     }
 
-    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+    fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         self.query(query, args)
     }
 
@@ -225,7 +225,7 @@ impl Backtrack for Registers {
         bits.map(|(at, bit)| u128::from(*bit) << at).sum()
     }
 
-    fn parts(&self) -> Vec<(u128, String)> {
+    fn fingerprint_parts(&self) -> Vec<(u128, String)> {
         Vec::new()
     }
 
@@ -233,7 +233,7 @@ impl Backtrack for Registers {
         format!("the object {name:#x}")
     }
 
-    fn numbering(&self) -> u64 {
+    fn next_object_ids(&self) -> u64 {
         0
     }
 
@@ -261,25 +261,25 @@ impl Backtrack for Registers {
 }
 
 impl Reduce for Registers {
-    fn footprints_are_shown(&self) -> bool {
+    fn has_verified_footprints(&self) -> bool {
         true
     }
 
-    fn set_row_order(&mut self, _order: Matters) {}
+    fn set_row_order(&mut self, _order: Abstraction) {}
 
-    fn row_order(&self) -> Matters {
-        Matters::Always
+    fn row_order(&self) -> Abstraction {
+        Abstraction::Exact
     }
 
-    fn set_clock(&mut self, _clock: Matters) {}
+    fn set_clock_abstraction(&mut self, _clock: Abstraction) {}
 
-    fn clock(&self) -> Matters {
-        Matters::Always
+    fn clock_abstraction(&self) -> Abstraction {
+        Abstraction::Exact
     }
 
-    fn show_clock(&mut self) {}
+    fn mark_clock_observed(&mut self) {}
 
-    fn hides_clock(&self) -> bool {
+    fn uses_relative_time(&self) -> bool {
         false
     }
 
@@ -287,11 +287,11 @@ impl Reduce for Registers {
         None
     }
 
-    fn session_colour(&mut self, _session: SessionId, _alone: &Renaming) -> u128 {
+    fn session_color(&mut self, _session: SessionId, _alone: &Renaming) -> u128 {
         0
     }
 
-    fn shows_sessions(&self) -> bool {
+    fn exposes_session_ids(&self) -> bool {
         true
     }
 
@@ -299,17 +299,17 @@ impl Reduce for Registers {
         false
     }
 
-    fn remember(&mut self, _memory: Memory, _sessions: u8) {}
+    fn set_memo_mode(&mut self, _memory: MemoMode, _sessions: u8) {}
 
-    fn remembered(&self) -> (u64, u64) {
+    fn memo_stats(&self) -> (u64, u64) {
         (0, 0)
     }
 
-    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
-        Submitted::Other(self.submit(session, request))
+    fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
+        SubmitResult::Other(self.submit(session, request))
     }
 
-    fn known_answer(&self, number: u32) -> Answer {
+    fn interned_response(&self, number: u32) -> Response {
         unreachable!("this server numbers no answers, but {number} is asked for")
     }
 }
@@ -338,12 +338,12 @@ async fn work(mut worker: Worker, code: Rc<[Instruction]>, at: usize) -> Control
     };
     let mut session = worker.session();
     let register = Value::Int(register as i64);
-    let reply: Result<Reply, DbError> = match writes {
+    let reply: Result<QueryResult, DbError> = match writes {
         Some(bit) => {
             let bit = Value::Int(i64::from(bit));
-            session.exec("write", &[register, bit]).await
+            session.execute("write", &[register, bit]).await
         }
-        None => session.exec("read", &[register]).await,
+        None => session.execute("read", &[register]).await,
     };
     let read = reply.expect("a register").scalar().and_then(Value::as_int);
     let jumps = read.map_or(writes == Some(true), |bit| bit != 0);
@@ -352,7 +352,7 @@ async fn work(mut worker: Worker, code: Rc<[Instruction]>, at: usize) -> Control
 
 impl Program {
     /// A program that loses states if what has woken up is not explored in a state that is reached again.
-    pub(crate) fn that_needs_re_expansion() -> Program {
+    pub(crate) fn needing_re_expansion() -> Program {
         let reads = |register, jump| Instruction {
             writes: None,
             register,
@@ -385,7 +385,7 @@ impl Program {
         let explorer = Explorer::new(Registers::default());
         let processes = self.0.iter().enumerate();
         processes.fold(
-            explorer.without_contention().may_hang(),
+            explorer.allow_no_contention().allow_blocked_forever(),
             |explorer, (at, code)| {
                 let code: Rc<[Instruction]> = code.as_slice().into();
                 let step = move |worker: Worker, at: usize| work(worker, Rc::clone(&code), at);

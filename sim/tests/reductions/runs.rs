@@ -3,16 +3,17 @@
 
 use std::ops::Range;
 
-use rowlock_engine::database::{Answer, Engine};
+use rowlock_engine::database::{Engine, Response};
 use rowlock_explorer::toy::{Mutant, Toy};
 use rowlock_explorer::{
-    Broken, Explorer, Inspect, Monitor, ProcessSpec, Reductions, Remark, Seen, What, Worker,
+    CommittedState, Explorer, InjectedBug, Monitor, MonitorResult, Observation, ObservationKind,
+    ProcessSpec, Reductions, Worker,
 };
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Host as _, Isolation, Session as _, Task as _, Value};
-use rowlock_mysql::InnoDb;
-use rowlock_mysql::flavor::Flavour;
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
 use rowlock_postgres::Postgres;
 use rowlock_sqlite::Sqlite;
 
@@ -22,12 +23,12 @@ use super::compare_exactly;
 const ORDERS: u64 = 20;
 
 /// A process that sends these statements; after an error it rolls back and is done.
-fn sends(name: &str, statements: &'static [&'static str]) -> ProcessSpec {
+fn process_running(name: &str, statements: &'static [&'static str]) -> ProcessSpec {
     ProcessSpec::new(name, move |mut worker: Worker| async move {
         let mut session = worker.session();
         for statement in statements {
-            if session.exec(statement, &[]).await.is_err() {
-                let _ = session.exec("ROLLBACK", &[]).await;
+            if session.execute(statement, &[]).await.is_err() {
+                let _ = session.execute("ROLLBACK", &[]).await;
                 break;
             }
         }
@@ -36,20 +37,23 @@ fn sends(name: &str, statements: &'static [&'static str]) -> ProcessSpec {
 }
 
 /// What the runs lose of the ends of all states, if anything, in some of many orders.
-fn lost(explorer: impl Fn() -> Explorer, broken: Broken) -> Option<String> {
-    lost_in(0..ORDERS, explorer, broken)
+fn lost_outcome(explorer: impl Fn() -> Explorer, bug: InjectedBug) -> Option<String> {
+    lost_outcome_in(0..ORDERS, explorer, bug)
 }
 
 /// The same in these orders.
-fn lost_in(
+fn lost_outcome_in(
     mut orders: Range<u64>,
     explorer: impl Fn() -> Explorer,
-    broken: Broken,
+    bug: InjectedBug,
 ) -> Option<String> {
-    let states = explorer().reductions(Reductions::NONE).survey();
+    let states = explorer().reductions(Reductions::NONE).outcomes();
     let states = states.expect("it can be explored");
     orders.find_map(|salt| {
-        let runs = explorer().broken(broken).shuffled(salt).traces(1_000_000);
+        let runs = explorer()
+            .injected_bug(bug)
+            .shuffled(salt)
+            .dpor_outcomes(1_000_000);
         let runs = runs.expect("it can be explored");
         let runs = runs.expect("it is a small program");
         compare_exactly(&states, &runs, "run by run").err()
@@ -57,7 +61,7 @@ fn lost_in(
 }
 
 #[test]
-fn a_violation_keeps_a_timer_from_going_off() {
+fn violation_disables_a_timer() {
     let statements = &[
         "BEGIN",
         "SELECT id FROM c WHERE v < 2 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED",
@@ -67,7 +71,7 @@ fn a_violation_keeps_a_timer_from_going_off() {
     ];
     // The ends differ in what the sessions were told last, which counts once somebody asks for it.
     let explorer = || {
-        Explorer::new(InnoDb::new(Flavour::MARIADB_10_11))
+        Explorer::new(MySql::new(Flavor::MARIADB_10_11))
             .setup(
                 "CREATE TABLE b (id INT PRIMARY KEY, v INT NOT NULL UNIQUE);
                  INSERT INTO b VALUES (1, 0), (2, 10);
@@ -76,7 +80,7 @@ fn a_violation_keeps_a_timer_from_going_off() {
                  SELECT ROW_COUNT()",
             )
             .add(
-                sends("client", statements)
+                process_running("client", statements)
                     .isolation(Isolation::ReadCommitted)
                     .count(2),
             )
@@ -86,50 +90,51 @@ fn a_violation_keeps_a_timer_from_going_off() {
                 ..Bounds::default()
             })
     };
-    assert_eq!(lost(explorer, Broken::Nothing), None);
-    assert!(lost(explorer, Broken::CutShort).is_some());
+    assert_eq!(lost_outcome(explorer, InjectedBug::Nothing), None);
+    assert!(lost_outcome(explorer, InjectedBug::EarlyEnd).is_some());
 }
 
 #[test]
-fn the_last_one_to_end_keeps_the_clock_from_moving() {
+fn last_process_to_finish_disables_clock_advances() {
     let explorer = || {
-        Explorer::new(InnoDb::new(Flavour::MYSQL))
+        Explorer::new(MySql::new(Flavor::MYSQL))
             .setup(
                 "CREATE TABLE lease (until DATETIME);
                  CREATE TABLE log (at DATETIME)",
             )
-            .add(sends("logs", &["INSERT INTO log VALUES (NOW())"]))
-            .add(sends(
+            .add(process_running("logs", &["INSERT INTO log VALUES (NOW())"]))
+            .add(process_running(
                 "leases",
                 &["INSERT INTO lease VALUES ('2035-01-01 00:00:00')"],
             ))
-            .without_contention()
+            .allow_no_contention()
             .bounds(Bounds {
                 clock: 1,
                 ..Bounds::default()
             })
     };
-    assert_eq!(lost(explorer, Broken::Nothing), None);
-    assert!(lost(explorer, Broken::Instants).is_some());
+    assert_eq!(lost_outcome(explorer, InjectedBug::Nothing), None);
+    assert!(lost_outcome(explorer, InjectedBug::Deadlines).is_some());
 }
 
 /// A job that was running is done when it is asked to be.
 struct DoneInTime;
 
 impl DoneInTime {
-    fn runs(seen: &Seen<'_>) -> bool {
-        seen.name == "runs" && matches!(seen.choice, Choice::Step(_, request) if request.0 == 2)
+    fn is_started(observation: &Observation<'_>) -> bool {
+        observation.name == "runs"
+            && matches!(observation.choice, Choice::Step(_, request) if request.0 == 2)
     }
 
-    fn comes_late(seen: &Seen<'_>) -> bool {
-        let What::Statement {
-            answer: Some(Answer::Exec(Ok(reply))),
+    fn is_late(observation: &Observation<'_>) -> bool {
+        let ObservationKind::Statement {
+            response: Some(Response::Exec(Ok(reply))),
             ..
-        } = seen.what
+        } = observation.kind
         else {
             return false;
         };
-        seen.name == "ends" && reply.affected == 0
+        observation.name == "ends" && reply.affected == 0
     }
 }
 
@@ -140,20 +145,25 @@ impl Monitor for DoneInTime {
         "done in time"
     }
 
-    fn start(&self) -> bool {
+    fn initial_state(&self) -> bool {
         false
     }
 
-    fn see(&self, running: &mut bool, seen: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
-        *running |= DoneInTime::runs(seen);
-        match *running && DoneInTime::comes_late(seen) {
-            true => Remark::Violated("its lease had ended".to_owned()),
-            false => Remark::Fine,
+    fn observe(
+        &self,
+        running: &mut bool,
+        observation: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        *running |= DoneInTime::is_started(observation);
+        match *running && DoneInTime::is_late(observation) {
+            true => MonitorResult::Violated("its lease had ended".to_owned()),
+            false => MonitorResult::Ok,
         }
     }
 
-    fn ignores(&self, seen: &Seen<'_>) -> bool {
-        !DoneInTime::runs(seen) && !DoneInTime::comes_late(seen)
+    fn ignores(&self, observation: &Observation<'_>) -> bool {
+        !DoneInTime::is_started(observation) && !DoneInTime::is_late(observation)
     }
 }
 
@@ -162,13 +172,16 @@ pub(crate) fn lease(mutant: Mutant) -> Explorer {
     let runs = |mut worker: Worker| async move {
         let mut session = worker.session();
         for text in ["claim", "update $1", "commit"] {
-            session.exec(text, &[Value::Int(0)]).await?;
+            session.execute(text, &[Value::Int(0)]).await?;
         }
         session.close().await
     };
     let ends = |mut worker: Worker| async move {
         let mut session = worker.session();
-        session.exec("done $1", &[Value::Int(0)]).await.map(|_| ())
+        session
+            .execute("done $1", &[Value::Int(0)])
+            .await
+            .map(|_| ())
     };
     Explorer::new(Toy::new(1).with(mutant))
         .process("runs", runs)
@@ -176,55 +189,60 @@ pub(crate) fn lease(mutant: Mutant) -> Explorer {
 }
 
 #[test]
-fn whoever_ends_a_job_keeps_its_lease_from_running_out() {
+fn completing_a_job_disables_its_lease_expiry() {
     // The session whose lease it is has gone, and does nothing that could be in a race.
     let explorer = || lease(Mutant::DoneWithoutOwner).monitor(DoneInTime);
-    assert_eq!(lost(explorer, Broken::Nothing), None);
-    assert!(lost(explorer, Broken::KeptFrom).is_some());
+    assert_eq!(lost_outcome(explorer, InjectedBug::Nothing), None);
+    assert!(lost_outcome(explorer, InjectedBug::DisabledSteps).is_some());
 }
 
 #[test]
-fn a_session_goes_on_before_or_after_what_its_process_asks_on_another_one() {
+fn session_resumes_before_or_after_a_sibling_sessions_request() {
     // A row that is locked shows that the first session waits: otherwise it could as well have asked later.
     let both = |mut worker: Worker| async move {
         let host = worker.host.clone();
         let (mut first, mut second) = (worker.session(), worker.session());
         let waits = host.spawn(async move {
             let text = "INSERT INTO log SELECT GET_LOCK('x', 100) FROM t";
-            first.exec(text, &[]).await.map(|_| ())
+            first.execute(text, &[]).await.map(|_| ())
         });
-        if !second.exec("SELECT n FROM log", &[]).await?.rows.is_empty() {
-            second.exec("INSERT INTO seen VALUES (1)", &[]).await?;
+        if !second
+            .execute("SELECT n FROM log", &[])
+            .await?
+            .rows
+            .is_empty()
+        {
+            second.execute("INSERT INTO seen VALUES (1)", &[]).await?;
         }
         let _ = waits.join().await;
         Ok::<(), DbError>(())
     };
     let holds = |mut worker: Worker| async move {
         let mut session = worker.session();
-        session.exec("SELECT GET_LOCK('x', 100)", &[]).await?;
+        session.execute("SELECT GET_LOCK('x', 100)", &[]).await?;
         let free = "SELECT id FROM t FOR UPDATE SKIP LOCKED";
-        if session.exec(free, &[]).await?.rows.is_empty() {
-            session.exec("SELECT RELEASE_LOCK('x')", &[]).await?;
+        if session.execute(free, &[]).await?.rows.is_empty() {
+            session.execute("SELECT RELEASE_LOCK('x')", &[]).await?;
         }
         Ok::<(), DbError>(())
     };
     let explorer = || {
-        Explorer::new(InnoDb::new(Flavour::MYSQL))
+        Explorer::new(MySql::new(Flavor::MYSQL))
             .setup(
                 "CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1);
                  CREATE TABLE log (n INT); CREATE TABLE seen (n INT)",
             )
             .add(ProcessSpec::new("both", both).sessions(2))
             .process("holds", holds)
-            .may_hang()
+            .allow_blocked_forever()
     };
-    assert_eq!(lost(explorer, Broken::Nothing), None);
-    assert!(lost(explorer, Broken::Sessions).is_some());
+    assert_eq!(lost_outcome(explorer, InjectedBug::Nothing), None);
+    assert!(lost_outcome(explorer, InjectedBug::Sessions).is_some());
 }
 
 /// Two transactions that meet in the other order, while two kinds of faults may hit them. They go on after any
 /// error, also on a session that is gone.
-fn faults<D: Engine + Clone>(database: impl Fn() -> D) {
+fn check_faults<D: Engine + Clone>(database: impl Fn() -> D) {
     let up = &[
         "BEGIN",
         "UPDATE t SET v = v + 1 WHERE id = 1",
@@ -258,13 +276,13 @@ fn faults<D: Engine + Clone>(database: impl Fn() -> D) {
         let explorer = || {
             Explorer::new(database())
                 .setup("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 3), (2, 3)")
-                .add(sends("up", up).cancellable())
-                .add(sends("down", down).cancellable())
-                .may_hang()
+                .add(process_running("up", up).cancellable())
+                .add(process_running("down", down).cancellable())
+                .allow_blocked_forever()
                 .bounds(bounds.clone())
         };
         assert_eq!(
-            lost_in(salt..salt + 1, explorer, Broken::Nothing),
+            lost_outcome_in(salt..salt + 1, explorer, InjectedBug::Nothing),
             None,
             "{bounds:?}"
         );
@@ -273,8 +291,8 @@ fn faults<D: Engine + Clone>(database: impl Fn() -> D) {
 
 #[test]
 fn faults_of_two_kinds_on_each_server() {
-    faults(|| InnoDb::new(Flavour::MYSQL));
-    faults(|| InnoDb::new(Flavour::MARIADB_11_8));
-    faults(Postgres::default);
-    faults(Sqlite::default);
+    check_faults(|| MySql::new(Flavor::MYSQL));
+    check_faults(|| MySql::new(Flavor::MARIADB_11_8));
+    check_faults(Postgres::default);
+    check_faults(Sqlite::default);
 }

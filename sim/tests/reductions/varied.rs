@@ -10,7 +10,7 @@ use rowlock_model::verdict::Bounds;
 use rowlock_postgres::Postgres;
 
 use super::programs::{self, Program, script};
-use super::{Subject, agree, check, commute, confuse, quick, rng, rng_of_the_long_tests};
+use super::{Subject, check, check_reductions, commute, confuse, long_test_rng, quick, rng};
 
 #[derive(Debug)]
 struct ByRow<S>(S);
@@ -26,14 +26,14 @@ impl<S: Subject> Subject for ByRow<S> {
 
 /// A program of PostgreSQL with one fault of any kind.
 #[derive(Debug)]
-struct Connected {
+struct FaultyProgram {
     program: Program,
     bounds: Bounds,
     /// Server connections of the pooler; 0: there is none.
     pool: u8,
 }
 
-impl Subject for Connected {
+impl Subject for FaultyProgram {
     const COUNTS_STATES: bool = false;
 
     fn explorer(&self) -> Explorer {
@@ -47,7 +47,7 @@ impl Subject for Connected {
     }
 }
 
-fn connected() -> impl Strategy<Value = Connected> {
+fn faulty_programs() -> impl Strategy<Value = FaultyProgram> {
     (programs::sql_with_scans(), 0..4, 0..=2u8).prop_map(|(program, fault, pool)| {
         let [crashes, kills, losses, cancels] = [0, 1, 2, 3].map(|kind| u32::from(kind == fault));
         let bounds = Bounds {
@@ -57,7 +57,7 @@ fn connected() -> impl Strategy<Value = Connected> {
             cancels,
             ..Bounds::default()
         };
-        Connected {
+        FaultyProgram {
             program,
             bounds,
             pool,
@@ -68,10 +68,10 @@ fn connected() -> impl Strategy<Value = Connected> {
 fn check_all<S: Subject>(cases: u32, rng: TestRng, programs: &impl Strategy<Value = S>) {
     check(cases, rng, programs, |program| {
         if S::COUNTS_STATES {
-            commute::commutes(program)?;
+            commute::check_independence(program)?;
         }
-        confuse::is_one(program)?;
-        agree(program)
+        confuse::check_no_false_merge(program)?;
+        check_reductions(program)
     });
 }
 
@@ -89,7 +89,7 @@ fn random_sql_programs_that_pause_lose_nothing() {
 fn many_random_sql_programs_that_pause_lose_nothing() {
     check_all(
         2_000,
-        rng_of_the_long_tests(),
+        long_test_rng(),
         &programs::sql_with_scans().prop_map(ByRow),
     );
 }
@@ -108,18 +108,18 @@ fn random_innodb_programs_that_pause_lose_nothing() {
 fn many_random_innodb_programs_that_pause_lose_nothing() {
     check_all(
         2_000,
-        rng_of_the_long_tests(),
+        long_test_rng(),
         &programs::innodb::programs().prop_map(ByRow),
     );
 }
 
 #[test]
 fn random_programs_with_faults_and_poolers_lose_nothing() {
-    check_all(quick(50), rng(), &connected());
+    check_all(quick(50), rng(), &faulty_programs());
 }
 
 #[test]
 #[ignore = "takes minutes in release"]
 fn many_random_programs_with_faults_and_poolers_lose_nothing() {
-    check_all(1_000, rng_of_the_long_tests(), &connected());
+    check_all(1_000, long_test_rng(), &faulty_programs());
 }

@@ -11,26 +11,26 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use rowlock_engine::database::Audit;
-use rowlock_engine::database::{Answer, Database, Internal, Progress, Request};
+use rowlock_engine::database::{Database, Progress, Request, Response, ServerEvent};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{
-    Batch, DbError, Dialect, Elapsed, Host, Isolation, Reply, Session, Task, Value,
+    BatchResult, DbError, Dialect, Elapsed, Host, Isolation, QueryResult, Session, Task, Value,
 };
 use rowlock_postgres::Postgres;
 use shuttle::future::{JoinHandle, spawn, yield_now};
 use shuttle::rand::{RngCore, thread_rng};
 use shuttle::sync::atomic::AtomicUsize;
 
-struct World {
+struct ServerState {
     db: Postgres,
     isolation: Isolation,
     /// Answers of sessions that had to wait.
-    answers: BTreeMap<SessionId, Answer>,
+    responses: BTreeMap<SessionId, Response>,
     /// Tasks that wait for such an answer.
     wakers: BTreeMap<SessionId, Waker>,
 }
 
-impl World {
+impl ServerState {
     /// What the server does by itself: wakes waiters, in an order that it chooses, and ends deadlocks.
     /// Returns whom to wake.
     fn settle(&mut self) -> Vec<Waker> {
@@ -39,7 +39,7 @@ impl World {
             let mut pending = Vec::new();
             self.db.pending(&mut pending);
             // A lock that came free goes first: who looks for deadlocks waits a second before.
-            let resumes = |i: &Internal| matches!(i, Internal::Resume(_));
+            let resumes = |i: &ServerEvent| matches!(i, ServerEvent::Resume(_));
             if pending.iter().any(resumes) {
                 pending.retain(resumes);
             }
@@ -48,11 +48,11 @@ impl World {
             }
             let chosen = (thread_rng().next_u64() % pending.len() as u64) as usize;
             let event = pending[chosen];
-            let (Internal::Resume(session) | Internal::Deadlock(session)) = event else {
+            let (ServerEvent::Resume(session) | ServerEvent::Deadlock(session)) = event else {
                 panic!("{event:?} is not expected without timers, pauses and poolers");
             };
-            if let Progress::Done(answer) = self.db.internal(event) {
-                self.answers.insert(session, answer);
+            if let Progress::Done(response) = self.db.apply_event(event) {
+                self.responses.insert(session, response);
                 woken.extend(self.wakers.remove(&session));
             }
         }
@@ -62,19 +62,19 @@ impl World {
 thread_local! {
     /// The databases of the tests of this thread, by number: a database stays on one thread, and so do
     /// all tasks under shuttle.
-    static WORLDS: RefCell<BTreeMap<u64, World>> = const { RefCell::new(BTreeMap::new()) };
+    static WORLDS: RefCell<BTreeMap<u64, ServerState>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// A database by its number; it is gone with this.
 #[derive(Debug)]
-struct Place {
+struct DatabaseHandle {
     number: u64,
     /// Statements so far. What counts is that shuttle may let others run before it is counted up; to
     /// yield is no such thing, since PCT puts last whoever does it.
     statements: AtomicUsize,
 }
 
-impl Drop for Place {
+impl Drop for DatabaseHandle {
     fn drop(&mut self) {
         let _ = WORLDS.try_with(|worlds| worlds.borrow_mut().remove(&self.number));
     }
@@ -82,7 +82,7 @@ impl Drop for Place {
 
 /// A process. Clones are the same one.
 #[derive(Clone, Debug)]
-pub(crate) struct ShuttleHost(Arc<Place>);
+pub(crate) struct ShuttleHost(Arc<DatabaseHandle>);
 
 impl ShuttleHost {
     /// A process over a database in which `setup` was run, whose sessions are at `isolation`.
@@ -91,20 +91,20 @@ impl ShuttleHost {
         let session = db.connect(None);
         let done = db.submit(session, &Request::Batch(setup.into()));
         assert!(
-            matches!(&done, Progress::Done(Answer::Batch(Ok(batch))) if batch.error.is_none()),
+            matches!(&done, Progress::Done(Response::Batch(Ok(batch))) if batch.error.is_none()),
             "the set-up failed: {done:?}"
         );
         db.terminate(session);
-        let world = World {
+        let world = ServerState {
             db,
             isolation,
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             wakers: BTreeMap::new(),
         };
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         WORLDS.with(|worlds| worlds.borrow_mut().insert(number, world));
-        ShuttleHost(Arc::new(Place {
+        ShuttleHost(Arc::new(DatabaseHandle {
             number,
             statements: AtomicUsize::new(0),
         }))
@@ -116,20 +116,18 @@ impl ShuttleHost {
     }
 
     /// Nothing in `what` may wait.
-    fn world<T>(&self, what: impl FnOnce(&mut World) -> T) -> T {
+    fn with_server<T>(&self, f: impl FnOnce(&mut ServerState) -> T) -> T {
         WORLDS.with(|worlds| {
             let mut worlds = worlds.borrow_mut();
-            what(
-                worlds
-                    .get_mut(&self.0.number)
-                    .expect("it is there as long as its number"),
-            )
+            f(worlds
+                .get_mut(&self.0.number)
+                .expect("it is there as long as its number"))
         })
     }
 
     /// A number that a query of what is committed gives.
-    pub(crate) fn number(&self, sql: &str) -> i64 {
-        let rows = self.world(|world| {
+    pub(crate) fn query_int(&self, sql: &str) -> i64 {
+        let rows = self.with_server(|world| {
             let query = world.db.prepare(sql);
             world.db.query(query, &[])
         });
@@ -145,7 +143,7 @@ impl Host for ShuttleHost {
 
     async fn connect(&self) -> Result<ShuttleSession, DbError> {
         self.scheduling_point();
-        let id = self.world(|world| world.db.connect(Some(world.isolation)));
+        let id = self.with_server(|world| world.db.connect(Some(world.isolation)));
         Ok(ShuttleSession {
             id,
             host: self.clone(),
@@ -153,7 +151,7 @@ impl Host for ShuttleHost {
     }
 
     fn now_micros(&self) -> i64 {
-        self.world(|world| world.db.now_micros())
+        self.with_server(|world| world.db.now_micros())
     }
 
     async fn sleep(&self, duration: Duration) {
@@ -211,21 +209,21 @@ pub(crate) struct ShuttleSession {
 }
 
 impl ShuttleSession {
-    async fn send(&mut self, request: impl FnOnce(&mut Postgres) -> Request) -> Answer {
+    async fn send(&mut self, request: impl FnOnce(&mut Postgres) -> Request) -> Response {
         self.host.scheduling_point();
-        let (done, woken) = self.host.world(|world| {
+        let (done, woken) = self.host.with_server(|world| {
             let request = request(&mut world.db);
             let done = world.db.submit(self.id, &request);
             (done, world.settle())
         });
         woken.into_iter().for_each(Waker::wake);
-        if let Progress::Done(answer) = done {
-            return answer;
+        if let Progress::Done(response) = done {
+            return response;
         }
         poll_fn(|context| {
             self.host
-                .world(|world| match world.answers.remove(&self.id) {
-                    Some(answer) => Poll::Ready(answer),
+                .with_server(|world| match world.responses.remove(&self.id) {
+                    Some(response) => Poll::Ready(response),
                     None => {
                         world.wakers.insert(self.id, context.waker().clone());
                         Poll::Pending
@@ -241,18 +239,18 @@ impl Session for ShuttleSession {
         Dialect::Postgres
     }
 
-    async fn exec(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
-        let answer = self.send(|db| Request::Exec(db.prepare(sql), args.into()));
-        match answer.await {
-            Answer::Exec(result) => result,
-            Answer::Batch(_) => unreachable!("a statement was answered as a script"),
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        let response = self.send(|db| Request::Exec(db.prepare(sql), args.into()));
+        match response.await {
+            Response::Exec(result) => result,
+            Response::Batch(_) => unreachable!("a statement was answered as a script"),
         }
     }
 
-    async fn batch(&mut self, sql: &str) -> Result<Batch, DbError> {
+    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         match self.send(|_| Request::Batch(sql.into())).await {
-            Answer::Batch(result) => result,
-            Answer::Exec(_) => unreachable!("a script was answered as a statement"),
+            Response::Batch(result) => result,
+            Response::Exec(_) => unreachable!("a script was answered as a statement"),
         }
     }
 
@@ -266,8 +264,8 @@ impl Drop for ShuttleSession {
         if std::thread::panicking() {
             return;
         }
-        let woken = self.host.world(|world| {
-            if world.db.is_gone(self.id) {
+        let woken = self.host.with_server(|world| {
+            if world.db.is_terminated(self.id) {
                 return Vec::new();
             }
             world.db.terminate(self.id);

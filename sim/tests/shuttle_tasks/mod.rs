@@ -15,7 +15,7 @@ use rowlock_claims::retry::RetryPolicy;
 use rowlock_lnd::Store;
 use rowlock_lnd::cache::CacheRule;
 use rowlock_lnd::graph::{Edge, Graph};
-use rowlock_lnd::tower::{Ack, MutexOrder, Tower, TowerRules};
+use rowlock_lnd::tower::{Ack, MutexOrder, Tower, TowerOptions};
 use rowlock_model::{Host as _, Isolation, Task as _};
 use shuttle::scheduler::{PctScheduler, RandomScheduler, ReplayScheduler};
 use shuttle::{Config, FailurePersistence, Runner};
@@ -26,7 +26,7 @@ use host::ShuttleHost;
 const EXECUTIONS: usize = 300;
 
 /// Executions in the deep profile, and at most until something fails.
-const MANY: usize = 20_000;
+const DEEP_EXECUTIONS: usize = 20_000;
 
 /// PCT: the number of ordering constraints that a failure may need.
 const DEPTH: usize = 3;
@@ -39,7 +39,7 @@ enum Scheduling {
     Pct,
 }
 
-const BOTH: [Scheduling; 2] = [Scheduling::Random, Scheduling::Pct];
+const SCHEDULERS: [Scheduling; 2] = [Scheduling::Random, Scheduling::Pct];
 
 /// What went wrong, and shuttle's schedule.
 struct Failure {
@@ -62,7 +62,7 @@ fn config(failures: FailurePersistence) -> Config {
 }
 
 /// Where shuttle writes schedules: it takes the folder of the first run for all runs of a process.
-fn folder() -> PathBuf {
+fn schedule_dir() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("shuttle")
 }
 
@@ -71,9 +71,9 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// Runs `test` many times; the first failure.
 fn explore(scheduling: Scheduling, executions: usize, test: fn()) -> Option<Failure> {
-    let _ = std::fs::remove_dir_all(folder());
-    std::fs::create_dir_all(folder()).expect("a folder for schedules");
-    let config = config(FailurePersistence::File(Some(folder())));
+    let _ = std::fs::remove_dir_all(schedule_dir());
+    std::fs::create_dir_all(schedule_dir()).expect("a folder for schedules");
+    let config = config(FailurePersistence::File(Some(schedule_dir())));
     let run = move || match scheduling {
         Scheduling::Random => {
             Runner::new(RandomScheduler::new_from_seed(SEED, executions), config).run(test)
@@ -89,7 +89,7 @@ fn explore(scheduling: Scheduling, executions: usize, test: fn()) -> Option<Fail
             None
         }
         Err(panic) => {
-            let mut files = std::fs::read_dir(folder()).expect("the folder can be read");
+            let mut files = std::fs::read_dir(schedule_dir()).expect("the folder can be read");
             let file = files.next().expect("a schedule was written");
             let file = file.expect("the folder can be read").path();
             Some(Failure {
@@ -101,9 +101,9 @@ fn explore(scheduling: Scheduling, executions: usize, test: fn()) -> Option<Fail
 }
 
 /// The test holds under both schedulers.
-fn holds(executions: usize, test: fn()) {
+fn assert_passes(executions: usize, test: fn()) {
     let _one = ONE_AT_A_TIME.lock();
-    for scheduling in BOTH {
+    for scheduling in SCHEDULERS {
         if let Some(failure) = explore(scheduling, executions, test) {
             panic!("{scheduling:?}: {} ({})", failure.message, failure.schedule);
         }
@@ -111,14 +111,14 @@ fn holds(executions: usize, test: fn()) {
 }
 
 /// The test fails with `what` under both schedulers, and again when the schedule is replayed.
-fn fails(what: &str, test: fn()) {
+fn assert_fails(expected: &str, test: fn()) {
     let _one = ONE_AT_A_TIME.lock();
-    for scheduling in BOTH {
+    for scheduling in SCHEDULERS {
         // It ends with the first failure.
-        let failure = explore(scheduling, MANY, test);
+        let failure = explore(scheduling, DEEP_EXECUTIONS, test);
         let failure = failure.unwrap_or_else(|| panic!("{scheduling:?} finds nothing"));
         assert!(
-            failure.message.contains(what),
+            failure.message.contains(expected),
             "{scheduling:?}: {}",
             failure.message
         );
@@ -127,7 +127,7 @@ fn fails(what: &str, test: fn()) {
             Runner::new(schedule, config(FailurePersistence::None)).run(test)
         });
         let again = again.expect_err("the schedule fails again");
-        assert!(message(&*again).contains(what), "{}", message(&*again));
+        assert!(message(&*again).contains(expected), "{}", message(&*again));
     }
 }
 
@@ -155,7 +155,7 @@ fn store(host: &ShuttleHost, connections: usize, attempts: u32) -> Store<Shuttle
 
 /// An acknowledgement, the close of its channel, and somebody who asks what is acknowledged: three
 /// tasks of one process.
-fn tower(rules: TowerRules, connections: usize, attempts: u32) {
+fn tower(rules: TowerOptions, connections: usize, attempts: u32) {
     shuttle::future::block_on(async move {
         let host = ShuttleHost::new(TOWER, Isolation::RepeatableRead);
         let store = store(&host, connections, attempts);
@@ -182,7 +182,7 @@ fn tower(rules: TowerRules, connections: usize, attempts: u32) {
         let acked = acks.join().await.expect("nobody aborts it");
         let _ = closes.join().await;
         let asked = asks.join().await.expect("nobody aborts it");
-        let stored = host.number("SELECT count(*) FROM tower_acked WHERE height = 7") == 1;
+        let stored = host.query_int("SELECT count(*) FROM tower_acked WHERE height = 7") == 1;
         assert!(acked.is_err() || stored, "acknowledged, and not stored");
         assert!(
             !matches!(asked, Ok(true)) || stored,
@@ -200,38 +200,38 @@ fn tower(rules: TowerRules, connections: usize, attempts: u32) {
     });
 }
 
-fn rules(cache: CacheRule, mutex: MutexOrder) -> TowerRules {
-    TowerRules {
+fn rules(cache: CacheRule, mutex: MutexOrder) -> TowerOptions {
+    TowerOptions {
         cache,
         mutex,
-        ..TowerRules::default()
+        ..TowerOptions::default()
     }
 }
 
 #[test]
-fn a_cache_that_keeps_what_was_rolled_back_loses_the_acknowledgement() {
-    fails("acknowledged, and not stored", || {
+fn cache_that_keeps_rolled_back_data_loses_the_ack() {
+    assert_fails("acknowledged, and not stored", || {
         tower(rules(CacheRule::Keep, MutexOrder::Never), 3, 10);
     });
 }
 
 #[test]
-fn a_cache_that_shows_what_is_not_committed_tells_of_what_is_not_stored() {
-    fails("told of what is not stored", || {
+fn cache_that_exposes_uncommitted_data_reports_unstored_acks() {
+    assert_fails("told of what is not stored", || {
         tower(rules(CacheRule::EvictEachAttempt, MutexOrder::Never), 3, 1);
     });
 }
 
 #[test]
-fn a_cache_that_shows_what_is_committed_is_what_is_stored() {
-    holds(EXECUTIONS, || {
+fn cache_published_after_commit_matches_the_database() {
+    assert_passes(EXECUTIONS, || {
         tower(
             rules(CacheRule::PublishAfterCommit, MutexOrder::Never),
             3,
             10,
         );
     });
-    holds(EXECUTIONS, || {
+    assert_passes(EXECUTIONS, || {
         tower(
             rules(CacheRule::PublishAfterCommit, MutexOrder::Never),
             3,
@@ -241,8 +241,8 @@ fn a_cache_that_shows_what_is_committed_is_what_is_stored() {
 }
 
 #[test]
-fn a_mutex_inside_of_a_transaction_and_a_pool_wait_for_each_other() {
-    fails("deadlock", || {
+fn mutex_inside_a_transaction_deadlocks_with_the_pool() {
+    assert_fails("deadlock", || {
         tower(
             rules(CacheRule::PublishAfterCommit, MutexOrder::InsideTransaction),
             1,
@@ -252,8 +252,8 @@ fn a_mutex_inside_of_a_transaction_and_a_pool_wait_for_each_other() {
 }
 
 #[test]
-fn a_mutex_before_the_connection_waits_for_nobody_who_waits() {
-    holds(EXECUTIONS, || {
+fn mutex_before_the_connection_does_not_deadlock() {
+    assert_passes(EXECUTIONS, || {
         tower(
             rules(CacheRule::PublishAfterCommit, MutexOrder::BeforeConnection),
             1,
@@ -264,29 +264,29 @@ fn a_mutex_before_the_connection_waits_for_nobody_who_waits() {
 
 #[test]
 #[ignore = "takes minutes in release"]
-fn what_holds_holds_in_many_executions() {
-    holds(MANY, || {
+fn passing_tests_pass_in_many_executions() {
+    assert_passes(DEEP_EXECUTIONS, || {
         tower(
             rules(CacheRule::PublishAfterCommit, MutexOrder::Never),
             3,
             10,
         );
     });
-    holds(MANY, || {
+    assert_passes(DEEP_EXECUTIONS, || {
         tower(
             rules(CacheRule::PublishAfterCommit, MutexOrder::Never),
             3,
             1,
         );
     });
-    holds(MANY, || {
+    assert_passes(DEEP_EXECUTIONS, || {
         tower(
             rules(CacheRule::PublishAfterCommit, MutexOrder::BeforeConnection),
             1,
             10,
         );
     });
-    holds(MANY, || graph(true, 1));
+    assert_passes(DEEP_EXECUTIONS, || graph(true, 1));
 }
 
 /// An edge is added while nodes without edges are pruned.
@@ -321,22 +321,22 @@ fn graph(is_guarded: bool, processes: usize) {
             .await
             .expect("nobody aborts it")
             .expect("it is done");
-        let nodes = host.number("SELECT count(*) FROM graph_node WHERE id IN (2, 3)");
+        let nodes = host.query_int("SELECT count(*) FROM graph_node WHERE id IN (2, 3)");
         assert_eq!(nodes, 2, "an edge without its nodes");
     });
 }
 
 #[test]
-fn pruning_beside_adding_leaves_edges_without_nodes() {
-    fails("an edge without its nodes", || graph(false, 1));
+fn concurrent_pruning_leaves_dangling_edges() {
+    assert_fails("an edge without its nodes", || graph(false, 1));
 }
 
 #[test]
-fn the_mutex_of_the_graph_keeps_one_process_right() {
-    holds(EXECUTIONS, || graph(true, 1));
+fn graph_mutex_protects_one_process() {
+    assert_passes(EXECUTIONS, || graph(true, 1));
 }
 
 #[test]
-fn the_mutex_of_another_process_is_of_no_use() {
-    fails("an edge without its nodes", || graph(true, 2));
+fn graph_mutex_does_not_protect_two_processes() {
+    assert_fails("an edge without its nodes", || graph(true, 2));
 }

@@ -13,22 +13,22 @@ struct Mutant {
     correct: &'static str,
     mutant: &'static str,
     /// The parameter that makes the library's own code do it; empty if the scenario is plain SQL.
-    switch: &'static str,
-    shown: &'static [(&'static str, &'static str, &'static str)],
+    option: &'static str,
+    examples: &'static [(&'static str, &'static str, &'static str)],
 }
 
 const MUTANTS: [Mutant; 16] = [
     Mutant {
         correct: "settle by id and token",
         mutant: "by id",
-        switch: r#"mutation = "settle-without-token""#,
-        shown: &[("claims/a09-settle-without-token.toml", "", "by token")],
+        option: r#"mutation = "settle-without-token""#,
+        examples: &[("claims/a09-settle-without-token.toml", "", "by token")],
     },
     Mutant {
         correct: "a token that counts up",
         mutant: "the end of the lease, in whole seconds",
-        switch: r#"token = "expiry""#,
-        shown: &[
+        option: r#"token = "expiry""#,
+        examples: &[
             ("claims/a01-same-second-token.toml", "", "fenced"),
             ("claims/a02-zombie-extension.toml", "", "fenced"),
             ("claims/a06-clock-steps-back.toml", "", "fenced"),
@@ -37,14 +37,14 @@ const MUTANTS: [Mutant; 16] = [
     Mutant {
         correct: "choose in a CTE",
         mutant: "in a sub-select with LIMIT",
-        switch: "",
-        shown: &[("claims/a11-limit-in-subquery.toml", "", "in a CTE")],
+        option: "",
+        examples: &[("claims/a11-limit-in-subquery.toml", "", "in a CTE")],
     },
     Mutant {
         correct: "the claim repeats the condition",
         mutant: "the condition is in the sub-select only",
-        switch: r#"mutation = "predicate-only-in-subquery""#,
-        shown: &[
+        option: r#"mutation = "predicate-only-in-subquery""#,
+        examples: &[
             ("claims/a10-predicate-only-in-subquery.toml", "", "repeated"),
             (
                 "claims/a10-predicate-only-in-subquery.toml",
@@ -56,8 +56,8 @@ const MUTANTS: [Mutant; 16] = [
     Mutant {
         correct: "a guard, then the head",
         mutant: "the head only",
-        switch: r#"mutation = "fifo-without-guard""#,
-        shown: &[
+        option: r#"mutation = "fifo-without-guard""#,
+        examples: &[
             ("claims/a15-fifo-without-a-guard.toml", "", "guarded"),
             (
                 "claims/a15-fifo-without-a-guard.toml",
@@ -69,8 +69,8 @@ const MUTANTS: [Mutant; 16] = [
     Mutant {
         correct: "look again under the advisory lock",
         mutant: "do not",
-        switch: r#"mutation = "take-without-check""#,
-        shown: &[(
+        option: r#"mutation = "take-without-check""#,
+        examples: &[(
             "claims/a19-advisory-without-recheck.toml",
             "",
             "looked at again",
@@ -79,8 +79,8 @@ const MUTANTS: [Mutant; 16] = [
     Mutant {
         correct: "store, then unlock",
         mutant: "unlock, then store",
-        switch: r#"mutation = "unlock-before-settle""#,
-        shown: &[(
+        option: r#"mutation = "unlock-before-settle""#,
+        examples: &[(
             "claims/a20-unlock-before-commit.toml",
             "",
             "stored, then unlocked",
@@ -89,8 +89,8 @@ const MUTANTS: [Mutant; 16] = [
     Mutant {
         correct: "close the connection unless the unlock is confirmed",
         mutant: "ignore the answer",
-        switch: "",
-        shown: &[
+        option: "",
+        examples: &[
             ("claims/a21-reentrant-through-a-pool.toml", "", "closed"),
             (
                 "claims/a22-transaction-pooler.toml",
@@ -102,8 +102,8 @@ const MUTANTS: [Mutant; 16] = [
     Mutant {
         correct: "prove by `pg_locks`, with process and kind of key",
         mutant: "by locking again; by the halves of the key",
-        switch: r#"mutation = "prove-by-locking"`, `"prove-without-pid"`, `"prove-without-kind""#,
-        shown: &[
+        option: r#"mutation = "prove-by-locking"`, `"prove-without-pid"`, `"prove-without-kind""#,
+        examples: &[
             ("guards/b06-proof-by-locking.toml", "", "by looking"),
             (
                 "guards/b08-proof-by-halves.toml",
@@ -115,14 +115,14 @@ const MUTANTS: [Mutant; 16] = [
     Mutant {
         correct: "round the deadline up",
         mutant: "down",
-        switch: r#"mutation = "floor-deadline""#,
-        shown: &[("guards/b07-deadline-of-zero.toml", "", "rounded up")],
+        option: r#"mutation = "floor-deadline""#,
+        examples: &[("guards/b07-deadline-of-zero.toml", "", "rounded up")],
     },
     Mutant {
         correct: "make the conflict by a write",
         mutant: "by a lock",
-        switch: r#"touch = "lock""#,
-        shown: &[
+        option: r#"touch = "lock""#,
+        examples: &[
             (
                 "skew/library-link-node.toml",
                 "a lock of the row",
@@ -143,8 +143,8 @@ const MUTANTS: [Mutant; 16] = [
     Mutant {
         correct: "an upsert at REPEATABLE READ, or the row tells",
         mutant: "an upsert at READ COMMITTED; a bare INSERT",
-        switch: r#"creation = "bare""#,
-        shown: &[
+        option: r#"creation = "bare""#,
+        examples: &[
             ("skew/library-bucket.toml", "", "an upsert"),
             (
                 "skew/c04-upsert-two-creators.toml",
@@ -161,8 +161,8 @@ const MUTANTS: [Mutant; 16] = [
     Mutant {
         correct: "forget the cache before each attempt",
         mutant: "keep it",
-        switch: r#"cache = "keep""#,
-        shown: &[
+        option: r#"cache = "keep""#,
+        examples: &[
             (
                 "skew/library-cache.toml",
                 "",
@@ -178,14 +178,14 @@ const MUTANTS: [Mutant; 16] = [
     Mutant {
         correct: "roll back after a lock wait timeout",
         mutant: "go on",
-        switch: r#"mutation = "go-on-after-error""#,
-        shown: &[("skew/c19-lock-wait-timeout.toml", "", "rolled back first")],
+        option: r#"mutation = "go-on-after-error""#,
+        examples: &[("skew/c19-lock-wait-timeout.toml", "", "rolled back first")],
     },
     Mutant {
         correct: "keep the transaction alive, and look at what COMMIT answers",
         mutant: "ignore the error",
-        switch: r#"mutation = "ignore-commit-tag""#,
-        shown: &[
+        option: r#"mutation = "ignore-commit-tag""#,
+        examples: &[
             (
                 "skew/c14-swallowed-error.toml",
                 "the library's retry loop, which does not look at the tag",
@@ -201,8 +201,8 @@ const MUTANTS: [Mutant; 16] = [
     Mutant {
         correct: "BEGIN IMMEDIATE",
         mutant: "DEFERRED",
-        switch: "",
-        shown: &[("claims/a27-read-becomes-a-write.toml", "", "immediate")],
+        option: "",
+        examples: &[("claims/a27-read-becomes-a-write.toml", "", "immediate")],
     },
 ];
 
@@ -212,8 +212,8 @@ pub(super) fn table(cases: &[Value]) -> Result<String, Box<dyn Error>> {
         "| correct | mutant | switched on in the library by | shown in |\n| --- | --- | --- | --- |\n",
     );
     for mutant in &MUTANTS {
-        let mut places: Vec<String> = Vec::new();
-        for (file, wrong, right) in mutant.shown {
+        let mut links: Vec<String> = Vec::new();
+        for (file, wrong, right) in mutant.examples {
             let is = |variant: &str, verdict: &str| {
                 cases.iter().any(|case| {
                     text(case, "file").trim_start_matches("scenarios/") == *file
@@ -226,12 +226,12 @@ pub(super) fn table(cases: &[Value]) -> Result<String, Box<dyn Error>> {
                 return Err(format!("{file}: `{wrong}`, `{right}`: {why}").into());
             }
             let name = file.rsplit('/').next().unwrap_or(file);
-            let place = format!("[{}]({file})", name.trim_end_matches(".toml"));
-            if !places.contains(&place) {
-                places.push(place);
+            let link = format!("[{}]({file})", name.trim_end_matches(".toml"));
+            if !links.contains(&link) {
+                links.push(link);
             }
         }
-        let switch = match mutant.switch {
+        let switch = match mutant.option {
             "" => String::new(),
             switch => format!("`{switch}`"),
         };
@@ -239,7 +239,7 @@ pub(super) fn table(cases: &[Value]) -> Result<String, Box<dyn Error>> {
         writeln!(
             table,
             "| {correct} | {mutant} | {switch} | {} |",
-            places.join(", ")
+            links.join(", ")
         )?;
     }
     writeln!(table, "\n{} mutants.", MUTANTS.len())?;

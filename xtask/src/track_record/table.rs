@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use super::{Confirmed, numbers, text};
+use super::{Confirmed, catalog_numbers, text};
 
 /// The databases, as cases name them.
 const DATABASES: [&str; 4] = ["postgres", "mysql", "mariadb", "sqlite"];
@@ -15,7 +15,7 @@ struct Scenario<'a> {
     cases: Vec<&'a Value>,
 }
 
-fn scenarios_of(cases: &[Value]) -> Vec<Scenario<'_>> {
+fn group_by_file(cases: &[Value]) -> Vec<Scenario<'_>> {
     let mut scenarios: Vec<Scenario<'_>> = Vec::new();
     for case in cases {
         let file = text(case, "file").trim_start_matches("scenarios/");
@@ -34,7 +34,7 @@ impl Scenario<'_> {
     /// Its numbers in the catalogue, and what is left of its title.
     fn title(&self) -> (String, &str) {
         let title = text(self.cases[0], "title");
-        let numbers = numbers(title);
+        let numbers = catalog_numbers(title);
         let mut rest = title;
         for number in &numbers {
             rest = rest
@@ -45,7 +45,7 @@ impl Scenario<'_> {
     }
 
     /// What is broken, each property once.
-    fn broken(&self) -> String {
+    fn violated_properties(&self) -> String {
         let mut properties: Vec<&str> = Vec::new();
         for case in &self.cases {
             if let Some(property) = text(case, "found").strip_prefix("violated: ")
@@ -58,7 +58,7 @@ impl Scenario<'_> {
     }
 
     /// The shortest schedule that shows it on a database, and whether one came out the same there.
-    fn on(&self, database: &str, confirmed: &Confirmed) -> String {
+    fn cell(&self, database: &str, confirmed: &Confirmed) -> String {
         let here = |case: &&&Value| text(case, "database") == database;
         let cases: Vec<&&Value> = self.cases.iter().filter(here).collect();
         let violated = cases
@@ -82,7 +82,7 @@ pub(super) fn scenarios(cases: &[Value], confirmed: &Confirmed) -> String {
         let _ = write!(table, " {} |", servers(cases, confirmed, database));
     }
     table.push_str("\n| --- | --- | --- | --- | --- | --- | --- |\n");
-    let scenarios = scenarios_of(cases);
+    let scenarios = group_by_file(cases);
     for scenario in &scenarios {
         let (numbers, title) = scenario.title();
         let name = match numbers.is_empty() {
@@ -94,10 +94,10 @@ pub(super) fn scenarios(cases: &[Value], confirmed: &Confirmed) -> String {
             "| [{name}]({}) | {} | {} |",
             scenario.file,
             title.replace('|', "\\|"),
-            scenario.broken(),
+            scenario.violated_properties(),
         );
         for database in DATABASES {
-            let _ = write!(table, " {} |", scenario.on(database, confirmed));
+            let _ = write!(table, " {} |", scenario.cell(database, confirmed));
         }
         table.push('\n');
     }

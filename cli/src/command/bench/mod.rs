@@ -12,28 +12,28 @@ use rowlock::internals::model::Dialect;
 use crate::args::{BenchClaims, BenchFormat};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use place::Place;
-use work::{Load, Measured, Way};
+use place::BenchDatabase;
+use work::{Load, Measurement, Workload};
 
 /// A configuration on one server, measured in each way.
-struct Configured {
+struct BenchResult {
     server: String,
     load: Load,
-    ways: Vec<(Way, Vec<Measured>)>,
+    strategies: Vec<(Workload, Vec<Measurement>)>,
 }
 
-impl Configured {
+impl BenchResult {
     /// The rows a second of a way: the median over its runs.
-    fn rows_per_second(&self, way: Way) -> Option<f64> {
-        let runs = &self.ways.iter().find(|(w, _)| *w == way)?.1;
-        Some(median(runs.iter().map(Measured::rows_per_second)))
+    fn rows_per_second(&self, strategy: Workload) -> Option<f64> {
+        let runs = &self.strategies.iter().find(|(w, _)| *w == strategy)?.1;
+        Some(median(runs.iter().map(Measurement::rows_per_second)))
     }
 
     /// What a form reaches of its limit: the median of the runs that followed each other.
-    fn of_limit(&self, way: Way) -> Option<f64> {
-        let limit = way.limit()?;
-        let of = |way| Some(&self.ways.iter().find(|(w, _)| *w == way)?.1);
-        let pairs = of(way)?.iter().zip(of(limit)?);
+    fn baseline_ratio(&self, strategy: Workload) -> Option<f64> {
+        let baseline = strategy.baseline()?;
+        let of = |strategy| Some(&self.strategies.iter().find(|(w, _)| *w == strategy)?.1);
+        let pairs = of(strategy)?.iter().zip(of(baseline)?);
         Some(median(
             pairs.map(|(a, b)| a.rows_per_second() / b.rows_per_second()),
         ))
@@ -52,7 +52,7 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> {
     let mut handlers = Vec::new();
     for text in &args.handler {
-        let pause = rowlock::internals::scenarios::scenario::duration(text);
+        let pause = rowlock::internals::scenarios::scenario::parse_duration(text);
         handlers.push(pause.map_err(|why| Failure::Usage(format!("--handler {text}: {why}")))?);
     }
     let counts = [args.rows, args.repeat];
@@ -78,21 +78,21 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
     let mut results = Vec::new();
     for dialect in databases(&args.on)? {
         let environment = |why: String| Failure::Environment(format!("{dialect}: {why}"));
-        let place = runtime
-            .block_on(Place::open(dialect))
+        let server = runtime
+            .block_on(BenchDatabase::open(dialect))
             .map_err(environment)?;
         if args.format == BenchFormat::Table {
-            output.line(&format!("{}, {} rows each", place.version(), args.rows))?;
-            output.line(HEAD)?;
+            output.line(&format!("{}, {} rows each", server.version(), args.rows))?;
+            output.line(TABLE_HEADER)?;
         }
         for load in &loads {
             let measured = runtime
-                .block_on(measure(&place, *load, args.repeat))
+                .block_on(measure(&server, *load, args.repeat))
                 .map_err(environment)?;
-            for (way, runs) in &measured.ways {
+            for (strategy, runs) in &measured.strategies {
                 output.line(&match args.format {
-                    BenchFormat::Table => row(&measured, *way, runs),
-                    BenchFormat::Json => json(&measured, *way, runs),
+                    BenchFormat::Table => row(&measured, *strategy, runs),
+                    BenchFormat::Json => json(&measured, *strategy, runs),
                 })?;
             }
             results.push(measured);
@@ -102,25 +102,25 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
         std::fs::write(path, plot::svg(&results))
             .map_err(|error| Failure::Environment(format!("{}: {error}", path.display())))?;
     }
-    Ok(Exit::Met)
+    Ok(Exit::Passed)
 }
 
 /// One configuration: every way once, then every way again, so that what changes on the machine
 /// meanwhile changes for all.
-async fn measure(place: &Place, load: Load, repeat: u32) -> Result<Configured, String> {
-    let mut ways: Vec<(Way, Vec<Measured>)> = Way::on(place.dialect)
+async fn measure(server: &BenchDatabase, load: Load, repeat: u32) -> Result<BenchResult, String> {
+    let mut strategies: Vec<(Workload, Vec<Measurement>)> = Workload::supported_by(server.dialect)
         .iter()
-        .map(|way| (*way, Vec::new()))
+        .map(|strategy| (*strategy, Vec::new()))
         .collect();
     for _ in 0..repeat {
-        for (way, runs) in &mut ways {
-            runs.push(work::measure(place, *way, load).await?);
+        for (strategy, runs) in &mut strategies {
+            runs.push(work::measure(server, *strategy, load).await?);
         }
     }
-    Ok(Configured {
-        server: place.version().to_owned(),
+    Ok(BenchResult {
+        server: server.version().to_owned(),
         load,
-        ways,
+        strategies,
     })
 }
 
@@ -135,29 +135,29 @@ fn databases(on: &str) -> Result<Vec<Dialect>, Failure> {
     }
 }
 
-const HEAD: &str = "way                    workers  batch  handler     rows/s  of limit  claim p50  claim p99  \
+const TABLE_HEADER: &str = "way                    workers  batch  handler     rows/s  of limit  claim p50  claim p99  \
      in claims  connections";
 
-fn row(result: &Configured, way: Way, runs: &[Measured]) -> String {
+fn row(result: &BenchResult, strategy: Workload, runs: &[Measurement]) -> String {
     let load = result.load;
-    let of_limit = result.of_limit(way);
+    let baseline_ratio = result.baseline_ratio(strategy);
     format!(
         "{:22} {:>7} {:>6} {:>8} {:>10.0} {:>9} {:>10} {:>10} {:>9.0}% {:>12}",
-        way.name(),
+        strategy.name(),
         load.workers,
         load.batch,
         millis(load.handler),
-        result.rows_per_second(way).unwrap_or_default(),
-        of_limit.map_or(String::new(), |share| format!("{share:.2}")),
+        result.rows_per_second(strategy).unwrap_or_default(),
+        baseline_ratio.map_or(String::new(), |share| format!("{share:.2}")),
         millis(percentile(runs, 50)),
         millis(percentile(runs, 99)),
-        100.0 * median(runs.iter().map(|run| run.share_of_claims(load.workers))),
+        100.0 * median(runs.iter().map(|run| run.claim_time_fraction(load.workers))),
         runs.iter().map(|run| run.connections).max().unwrap_or(0),
     )
 }
 
 /// Over all runs, the latency that so many of a hundred claims do not exceed: the median.
-fn percentile(runs: &[Measured], percent: usize) -> Duration {
+fn percentile(runs: &[Measurement], percent: usize) -> Duration {
     let seconds = runs.iter().map(|run| run.percentile(percent).as_secs_f64());
     Duration::from_secs_f64(median(seconds))
 }
@@ -166,14 +166,14 @@ fn millis(duration: Duration) -> String {
     format!("{:.1}ms", duration.as_secs_f64() * 1000.0)
 }
 
-fn json(result: &Configured, way: Way, runs: &[Measured]) -> String {
+fn json(result: &BenchResult, strategy: Workload, runs: &[Measurement]) -> String {
     let load = result.load;
     let mut line = String::from("{\"schema\":1,\"type\":\"bench\"");
     let _ = write!(
         line,
         ",\"server\":\"{}\",\"way\":\"{}\",\"workers\":{},\"batch\":{},\"handler_us\":{}",
         result.server,
-        way.name(),
+        strategy.name(),
         load.workers,
         load.batch,
         load.handler.as_micros(),
@@ -183,9 +183,9 @@ fn json(result: &Configured, way: Way, runs: &[Measured]) -> String {
         ",\"rows\":{},\"runs\":{},\"rows_per_second\":{:.1}",
         load.rows,
         runs.len(),
-        result.rows_per_second(way).unwrap_or_default(),
+        result.rows_per_second(strategy).unwrap_or_default(),
     );
-    if let Some(share) = result.of_limit(way) {
+    if let Some(share) = result.baseline_ratio(strategy) {
         let _ = write!(line, ",\"of_limit\":{share:.3}");
     }
     let _ = write!(
@@ -193,7 +193,7 @@ fn json(result: &Configured, way: Way, runs: &[Measured]) -> String {
         ",\"claim_p50_us\":{},\"claim_p99_us\":{},\"in_claims\":{:.3},\"connections\":{}}}",
         percentile(runs, 50).as_micros(),
         percentile(runs, 99).as_micros(),
-        median(runs.iter().map(|run| run.share_of_claims(load.workers))),
+        median(runs.iter().map(|run| run.claim_time_fraction(load.workers))),
         runs.iter().map(|run| run.connections).max().unwrap_or(0),
     );
     line

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rowlock::internals::model::{Dialect, Host, Reply, Session, Value};
-use rowlock::internals::real::server::{Flavour, MySqlServer, PostgresServer};
-use rowlock::internals::real::{RealHost, RealSession, SqliteTarget};
+use rowlock::internals::model::{Dialect, Host, QueryResult, Session, Value};
+use rowlock::internals::real::server::{Flavor, MySqlServer, PostgresServer};
+use rowlock::internals::real::{LiveHost, LiveSession, SqliteTarget};
 
 /// Rows that one INSERT makes.
-const CHUNK: u32 = 500;
+const ROWS_PER_INSERT: u32 = 500;
 
 /// The server, gone when dropped.
 enum Server {
@@ -26,25 +26,25 @@ impl Drop for Server {
 }
 
 /// A database to measure on.
-pub(super) struct Place {
+pub(super) struct BenchDatabase {
     pub(super) dialect: Dialect,
     server: Server,
     version: String,
 }
 
-impl Place {
+impl BenchDatabase {
     /// Starts a server.
-    pub(super) async fn open(dialect: Dialect) -> Result<Place, String> {
+    pub(super) async fn open(dialect: Dialect) -> Result<BenchDatabase, String> {
         let server = match dialect {
             Dialect::Postgres => PostgresServer::start_durable()
                 .map(Server::Postgres)
                 .map_err(|e| e.to_string())?,
             Dialect::MySql | Dialect::MariaDb => {
-                let flavour = match dialect {
-                    Dialect::MySql => Flavour::MySql,
-                    _ => Flavour::MariaDb,
+                let flavor = match dialect {
+                    Dialect::MySql => Flavor::MySql,
+                    _ => Flavor::MariaDb,
                 };
-                MySqlServer::start(flavour)
+                MySqlServer::start(flavor)
                     .map(Server::MySql)
                     .map_err(|e| e.to_string())?
             }
@@ -53,21 +53,21 @@ impl Place {
                 Server::Sqlite(std::env::temp_dir().join(name))
             }
         };
-        let mut place = Place {
+        let mut database = BenchDatabase {
             dialect,
             server,
             version: String::new(),
         };
-        if let Server::MySql(server) = &place.server {
-            let mut admin = connect(&RealHost::new("bench", server.target())).await?;
+        if let Server::MySql(server) = &database.server {
+            let mut admin = connect(&LiveHost::new("bench", server.target())).await?;
             run(&mut admin, "CREATE DATABASE bench").await?;
             run(&mut admin, "SET GLOBAL innodb_flush_log_at_trx_commit = 1").await?;
         }
-        let mut admin = connect(&place.host("bench")).await?;
+        let mut admin = connect(&database.host("bench")).await?;
         if dialect == Dialect::Sqlite {
             run(&mut admin, "PRAGMA journal_mode = WAL").await?;
         }
-        place.is_durable(&mut admin).await?;
+        database.check_durability(&mut admin).await?;
         let (sql, product) = match dialect {
             Dialect::Postgres => ("SHOW server_version", "PostgreSQL"),
             Dialect::MySql => ("SELECT VERSION()", "MySQL"),
@@ -77,12 +77,12 @@ impl Place {
         let reply = run(&mut admin, sql).await?;
         let version = reply.scalar().and_then(Value::as_str).unwrap_or_default();
         let version = version.split([' ', '-']).next().unwrap_or_default();
-        place.version = format!("{product} {version}");
-        Ok(place)
+        database.version = format!("{product} {version}");
+        Ok(database)
     }
 
     /// Refuses to measure commits that are answered before they are stored.
-    async fn is_durable(&self, admin: &mut RealSession) -> Result<(), String> {
+    async fn check_durability(&self, admin: &mut LiveSession) -> Result<(), String> {
         let (sql, durable) = match self.dialect {
             Dialect::Postgres => ("SHOW fsync", "on"),
             Dialect::MySql | Dialect::MariaDb => ("SELECT @@innodb_flush_log_at_trx_commit", "1"),
@@ -103,13 +103,13 @@ impl Place {
     }
 
     /// A host of its own for each worker.
-    pub(super) fn host(&self, name: &str) -> RealHost {
+    pub(super) fn host(&self, name: &str) -> LiveHost {
         match &self.server {
-            Server::Postgres(server) => RealHost::new(name, server.target("postgres")),
-            Server::MySql(server) => RealHost::new(name, server.target().with_database("bench")),
+            Server::Postgres(server) => LiveHost::new(name, server.target("postgres")),
+            Server::MySql(server) => LiveHost::new(name, server.target().with_database("bench")),
             Server::Sqlite(file) => {
                 let target = SqliteTarget::file(file);
-                RealHost::new(name, target.with_busy_timeout(Duration::from_secs(30)))
+                LiveHost::new(name, target.with_busy_timeout(Duration::from_secs(30)))
             }
         }
     }
@@ -117,7 +117,7 @@ impl Place {
     /// A fresh table `job` with so many rows, indexed in claim order.
     pub(super) async fn fill(&self, rows: u32) -> Result<(), String> {
         let mut admin = connect(&self.host("bench")).await?;
-        let instant = match self.dialect {
+        let timestamp_type = match self.dialect {
             Dialect::Postgres => "timestamptz",
             Dialect::MySql | Dialect::MariaDb => "DATETIME",
             Dialect::Sqlite => "INTEGER",
@@ -125,12 +125,12 @@ impl Place {
         run(&mut admin, "DROP TABLE IF EXISTS job").await?;
         let table = format!(
             "CREATE TABLE job (id BIGINT PRIMARY KEY, attempt INT NOT NULL DEFAULT 1, \
-             locked_until {instant} NULL, body VARCHAR(100))"
+             locked_until {timestamp_type} NULL, body VARCHAR(100))"
         );
         run(&mut admin, &table).await?;
         let mut next = 1;
         while next <= rows {
-            let end = rows.min(next + CHUNK - 1);
+            let end = rows.min(next + ROWS_PER_INSERT - 1);
             let values: Vec<String> = (next..=end)
                 .map(|id| format!("({id}, 'job {id}')"))
                 .collect();
@@ -145,7 +145,7 @@ impl Place {
     }
 
     /// How many rows are left.
-    pub(super) async fn left(&self) -> Result<i64, String> {
+    pub(super) async fn remaining_rows(&self) -> Result<i64, String> {
         let mut admin = connect(&self.host("bench")).await?;
         let reply = run(&mut admin, "SELECT count(*) FROM job").await?;
         Ok(reply.scalar().and_then(Value::as_int).unwrap_or(-1))
@@ -153,12 +153,12 @@ impl Place {
 }
 
 /// A session.
-pub(super) async fn connect(host: &RealHost) -> Result<RealSession, String> {
+pub(super) async fn connect(host: &LiveHost) -> Result<LiveSession, String> {
     host.connect().await.map_err(|error| error.to_string())
 }
 
 /// A statement that must succeed.
-pub(super) async fn run(session: &mut RealSession, sql: &str) -> Result<Reply, String> {
-    let reply = session.exec(sql, &[]).await;
+pub(super) async fn run(session: &mut LiveSession, sql: &str) -> Result<QueryResult, String> {
+    let reply = session.execute(sql, &[]).await;
     reply.map_err(|error| format!("{sql}: {error}"))
 }

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::Configured;
-use super::work::Way;
+use super::BenchResult;
+use super::work::Workload;
 
 /// Pixels.
 const WIDTH: f64 = 900.0;
@@ -15,8 +15,8 @@ const HEAD: f64 = 30.0;
 
 /// One group of bars for each configuration, each bar with its rows a second; a limit is the same
 /// work without claim logic.
-pub(super) fn svg(results: &[Configured]) -> String {
-    let bars: usize = results.iter().map(|result| result.ways.len()).sum();
+pub(super) fn svg(results: &[BenchResult]) -> String {
+    let bars: usize = results.iter().map(|result| result.strategies.len()).sum();
     let height = HEAD * (results.len() as f64 + 1.0) + (BAR + GAP) * bars as f64;
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" \
@@ -25,33 +25,33 @@ pub(super) fn svg(results: &[Configured]) -> String {
     );
     let mut y = 0.0;
     for result in results {
-        group(&mut svg, result, &mut y);
+        draw_group(&mut svg, result, &mut y);
     }
     svg.push_str("</svg>\n");
     svg
 }
 
-fn group(svg: &mut String, result: &Configured, y: &mut f64) {
+fn draw_group(svg: &mut String, result: &BenchResult, y: &mut f64) {
     let load = result.load;
-    let most = result
-        .ways
+    let max_rate = result
+        .strategies
         .iter()
-        .filter_map(|(way, _)| result.rows_per_second(*way))
+        .filter_map(|(workload, _)| result.rows_per_second(*workload))
         .fold(1.0, f64::max);
     let _ = writeln!(
         svg,
         "<text x=\"8\" y=\"{}\" font-weight=\"bold\">{}: workers {}, batch {}, handler {}</text>",
         *y + 20.0,
-        text(&result.server),
+        escape_xml(&result.server),
         load.workers,
         load.batch,
         super::millis(load.handler),
     );
     *y += HEAD;
-    for (way, _) in &result.ways {
-        let rows = result.rows_per_second(*way).unwrap_or_default();
-        let length = (WIDTH - LEFT - RIGHT) * rows / most;
-        let share = result.of_limit(*way);
+    for (workload, _) in &result.strategies {
+        let rows = result.rows_per_second(*workload).unwrap_or_default();
+        let length = (WIDTH - LEFT - RIGHT) * rows / max_rate;
+        let share = result.baseline_ratio(*workload);
         let share = share.map_or(String::new(), |share| format!(" ({share:.2} of its limit)"));
         let _ = writeln!(
             svg,
@@ -60,9 +60,9 @@ fn group(svg: &mut String, result: &Configured, y: &mut f64) {
              <text x=\"{:.1}\" y=\"{}\">{rows:.0} rows/s{share}</text>",
             LEFT - 8.0,
             *y + 12.0,
-            text(way.name()),
+            escape_xml(workload.name()),
             *y,
-            colour(*way),
+            color(*workload),
             LEFT + length + 6.0,
             *y + 12.0,
         );
@@ -71,13 +71,13 @@ fn group(svg: &mut String, result: &Configured, y: &mut f64) {
 }
 
 /// Forms in one colour, what they are compared with in another.
-fn colour(way: Way) -> &'static str {
-    match way.is_form() {
+fn color(workload: Workload) -> &'static str {
+    match workload.is_strategy() {
         true => "#7fb2e5",
         false => "#d0d0d0",
     }
 }
 
-fn text(raw: &str) -> String {
+fn escape_xml(raw: &str) -> String {
     raw.replace('&', "&amp;").replace('<', "&lt;")
 }

@@ -3,17 +3,17 @@
 use std::time::{Duration, Instant};
 
 use rowlock::internals::claims::claim::{
-    Advisory, AdvisoryOptions, ClaimError, KeyTable, Lease, LeaseOptions, Next, Pool, RowLock,
+    Advisory, AdvisoryOptions, ClaimError, KeyTable, Lease, LeaseOptions, Pool, Recovery, RowLock,
     RowLockOptions, Settlement, Table,
 };
 use rowlock::internals::model::{Dialect, Session, Value};
-use rowlock::internals::real::{RealHost, RealSession};
+use rowlock::internals::real::{LiveHost, LiveSession};
 
-use super::place::{Place, connect, run};
+use super::place::{BenchDatabase, connect, run};
 
 /// How rows are taken and settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Workload {
     /// The row-lock form.
     RowLock,
     /// The lease form.
@@ -28,54 +28,65 @@ pub(super) enum Way {
     Pop,
 }
 
-impl Way {
+impl Workload {
     /// What a database can do.
-    pub(super) fn on(dialect: Dialect) -> &'static [Way] {
+    pub(super) fn supported_by(dialect: Dialect) -> &'static [Workload] {
         match dialect {
             Dialect::Postgres => &[
-                Way::RowLock,
-                Way::RawTransaction,
-                Way::Lease,
-                Way::RawStatements,
-                Way::Advisory,
-                Way::Pop,
+                Workload::RowLock,
+                Workload::RawTransaction,
+                Workload::Lease,
+                Workload::RawStatements,
+                Workload::Advisory,
+                Workload::Pop,
             ],
             Dialect::MySql | Dialect::MariaDb => &[
-                Way::RowLock,
-                Way::RawTransaction,
-                Way::Lease,
-                Way::RawStatements,
-                Way::Advisory,
-                Way::Pop,
+                Workload::RowLock,
+                Workload::RawTransaction,
+                Workload::Lease,
+                Workload::RawStatements,
+                Workload::Advisory,
+                Workload::Pop,
             ],
-            Dialect::Sqlite => &[Way::Lease, Way::RawStatements, Way::Advisory, Way::Pop],
+            Dialect::Sqlite => &[
+                Workload::Lease,
+                Workload::RawStatements,
+                Workload::Advisory,
+                Workload::Pop,
+            ],
         }
     }
 
     /// For the reader.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Way::RowLock => "row lock",
-            Way::Lease => "lease",
-            Way::Advisory => "advisory",
-            Way::RawTransaction => "limit of row lock",
-            Way::RawStatements => "limit of lease",
-            Way::Pop => "delete what is taken",
+            Workload::RowLock => "row lock",
+            Workload::Lease => "lease",
+            Workload::Advisory => "advisory",
+            Workload::RawTransaction => "limit of row lock",
+            Workload::RawStatements => "limit of lease",
+            Workload::Pop => "delete what is taken",
         }
     }
 
     /// The same work without claim logic.
-    pub(super) fn limit(self) -> Option<Way> {
+    pub(super) fn baseline(self) -> Option<Workload> {
         match self {
-            Way::RowLock => Some(Way::RawTransaction),
-            Way::Lease => Some(Way::RawStatements),
-            Way::Advisory | Way::RawTransaction | Way::RawStatements | Way::Pop => None,
+            Workload::RowLock => Some(Workload::RawTransaction),
+            Workload::Lease => Some(Workload::RawStatements),
+            Workload::Advisory
+            | Workload::RawTransaction
+            | Workload::RawStatements
+            | Workload::Pop => None,
         }
     }
 
     /// One of the library's forms, not a reference.
-    pub(super) fn is_form(self) -> bool {
-        matches!(self, Way::RowLock | Way::Lease | Way::Advisory)
+    pub(super) fn is_strategy(self) -> bool {
+        matches!(
+            self,
+            Workload::RowLock | Workload::Lease | Workload::Advisory
+        )
     }
 }
 
@@ -89,44 +100,48 @@ pub(super) struct Load {
 }
 
 /// What came out.
-pub(super) struct Measured {
+pub(super) struct Measurement {
     rows: u32,
     elapsed: Duration,
     /// Of each claim that found something, sorted.
-    claims: Vec<Duration>,
+    claim_latencies: Vec<Duration>,
     pub(super) connections: usize,
 }
 
-impl Measured {
+impl Measurement {
     pub(super) fn rows_per_second(&self) -> f64 {
         f64::from(self.rows) / self.elapsed.as_secs_f64()
     }
 
     /// The part of the workers' time in which they claim.
-    pub(super) fn share_of_claims(&self, workers: u32) -> f64 {
-        let claims: Duration = self.claims.iter().sum();
+    pub(super) fn claim_time_fraction(&self, workers: u32) -> f64 {
+        let claims: Duration = self.claim_latencies.iter().sum();
         claims.as_secs_f64()
             / (self.elapsed.as_secs_f64() * f64::from(workers)).max(f64::MIN_POSITIVE)
     }
 
     /// The latency of a claim that so many of a hundred do not exceed.
     pub(super) fn percentile(&self, percent: usize) -> Duration {
-        let index = (self.claims.len() * percent).div_ceil(100).max(1) - 1;
-        self.claims.get(index).copied().unwrap_or_default()
+        let index = (self.claim_latencies.len() * percent).div_ceil(100).max(1) - 1;
+        self.claim_latencies.get(index).copied().unwrap_or_default()
     }
 }
 
 /// What one worker did.
 #[derive(Default)]
-struct Share {
-    claims: Vec<Duration>,
+struct WorkerStats {
+    claim_latencies: Vec<Duration>,
     connections: usize,
     /// When the last row was settled: looking for more is not part of the work.
-    done: Option<Instant>,
+    finished_at: Option<Instant>,
 }
 
 /// Fills the table and drains it.
-pub(super) async fn measure(place: &Place, way: Way, load: Load) -> Result<Measured, String> {
+pub(super) async fn measure(
+    place: &BenchDatabase,
+    workload: Workload,
+    load: Load,
+) -> Result<Measurement, String> {
     place.fill(load.rows).await?;
     let keys = KeyTable::new();
     let mut tasks = Vec::new();
@@ -135,107 +150,107 @@ pub(super) async fn measure(place: &Place, way: Way, load: Load) -> Result<Measu
         let host = place.host(&format!("bench-{worker}"));
         let (dialect, keys) = (place.dialect, keys.clone());
         tasks.push(tokio::spawn(async move {
-            match way {
-                Way::RowLock | Way::Lease | Way::Advisory => {
-                    claim_all(host, dialect, way, load, keys).await
+            match workload {
+                Workload::RowLock | Workload::Lease | Workload::Advisory => {
+                    claim_all(host, dialect, workload, load, keys).await
                 }
-                Way::RawTransaction | Way::RawStatements => {
-                    raw(host, dialect, way, load, worker).await
+                Workload::RawTransaction | Workload::RawStatements => {
+                    run_baseline(host, dialect, workload, load, worker).await
                 }
-                Way::Pop => pop(host, dialect, load).await,
+                Workload::Pop => pop(host, dialect, load).await,
             }
         }));
     }
-    let mut measured = Measured {
+    let mut measurement = Measurement {
         rows: load.rows,
         elapsed: Duration::ZERO,
-        claims: Vec::new(),
+        claim_latencies: Vec::new(),
         connections: 0,
     };
     for task in tasks {
-        let share = task.await.map_err(|error| error.to_string())??;
-        measured.claims.extend(share.claims);
-        measured.connections += share.connections;
-        let elapsed = share.done.map(|done| done - begun);
-        measured.elapsed = measured.elapsed.max(elapsed.unwrap_or_default());
+        let stats = task.await.map_err(|error| error.to_string())??;
+        measurement.claim_latencies.extend(stats.claim_latencies);
+        measurement.connections += stats.connections;
+        let elapsed = stats.finished_at.map(|done| done - begun);
+        measurement.elapsed = measurement.elapsed.max(elapsed.unwrap_or_default());
     }
-    measured.claims.sort();
-    match place.left().await? {
-        0 => Ok(measured),
-        left => Err(format!("{}: {left} rows are left", way.name())),
+    measurement.claim_latencies.sort();
+    match place.remaining_rows().await? {
+        0 => Ok(measurement),
+        left => Err(format!("{}: {left} rows are left", workload.name())),
     }
 }
 
 /// Whether a worker goes on after an error.
-fn go_on(error: &ClaimError) -> Result<(), String> {
-    match error.next() {
-        Next::GiveUp => Err(error.to_string()),
+fn check_recoverable(error: &ClaimError) -> Result<(), String> {
+    match error.recovery() {
+        Recovery::GiveUp => Err(error.to_string()),
         _ => Ok(()),
     }
 }
 
 /// So many empty claims in a row, and a worker is done: keys and locks of others come free.
-const EMPTY: u32 = 20;
+const MAX_EMPTY_CLAIMS: u32 = 20;
 
 /// A queue of one of the forms.
 enum Queue {
-    RowLock(RowLock<RealHost>),
-    Lease(Lease<RealHost>),
-    Advisory(Advisory<RealHost>),
+    RowLock(RowLock<LiveHost>),
+    Lease(Lease<LiveHost>),
+    Advisory(Advisory<LiveHost>),
 }
 
 async fn claim_all(
-    host: RealHost,
+    host: LiveHost,
     dialect: Dialect,
-    way: Way,
+    workload: Workload,
     load: Load,
     keys: KeyTable,
-) -> Result<Share, String> {
+) -> Result<WorkerStats, String> {
     let table = Table::new("job", "id").attempt("attempt").payload(["body"]);
-    let connections = match way {
-        Way::Advisory => load.batch as usize,
+    let connections = match workload {
+        Workload::Advisory => load.batch as usize,
         _ => 1,
     };
     let pool = Pool::new(host, connections);
-    let queue = open(&pool, dialect, table, way, keys).map_err(|error| error.to_string())?;
-    let mut share = Share::default();
+    let queue = open(&pool, dialect, table, workload, keys).map_err(|error| error.to_string())?;
+    let mut stats = WorkerStats::default();
     let mut empty = 0;
-    while empty < EMPTY {
+    while empty < MAX_EMPTY_CLAIMS {
         let found = match &queue {
-            Queue::RowLock(queue) => row_lock(queue, load, &mut share).await,
-            Queue::Lease(queue) => lease(queue, load, &mut share).await,
-            Queue::Advisory(queue) => advisory(queue, load, &mut share).await,
+            Queue::RowLock(queue) => row_lock(queue, load, &mut stats).await,
+            Queue::Lease(queue) => lease(queue, load, &mut stats).await,
+            Queue::Advisory(queue) => advisory(queue, load, &mut stats).await,
         };
         match found {
             Ok(true) => {
                 empty = 0;
-                share.done = Some(Instant::now());
+                stats.finished_at = Some(Instant::now());
             }
             Ok(false) => {
                 empty += 1;
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            Err(error) => go_on(&error)?,
+            Err(error) => check_recoverable(&error)?,
         }
     }
-    share.connections = pool.idle();
-    Ok(share)
+    stats.connections = pool.idle_count();
+    Ok(stats)
 }
 
 fn open(
-    pool: &Pool<RealHost>,
+    pool: &Pool<LiveHost>,
     dialect: Dialect,
     table: Table,
-    way: Way,
+    workload: Workload,
     keys: KeyTable,
 ) -> Result<Queue, ClaimError> {
     let pool = pool.clone();
-    Ok(match way {
-        Way::Lease => {
+    Ok(match workload {
+        Workload::Lease => {
             let table = table.locked_until("locked_until");
             Queue::Lease(Lease::open(pool, dialect, table, LeaseOptions::default())?)
         }
-        Way::Advisory => {
+        Workload::Advisory => {
             let options = AdvisoryOptions {
                 keys,
                 ..AdvisoryOptions::default()
@@ -252,90 +267,97 @@ fn open(
     })
 }
 
-async fn work(load: Load) {
+async fn simulate_handler(load: Load) {
     if !load.handler.is_zero() {
         tokio::time::sleep(load.handler).await;
     }
 }
 
 async fn row_lock(
-    queue: &RowLock<RealHost>,
+    queue: &RowLock<LiveHost>,
     load: Load,
-    share: &mut Share,
+    stats: &mut WorkerStats,
 ) -> Result<bool, ClaimError> {
     let begun = Instant::now();
     let Some(batch) = queue.claim(load.batch).await? else {
         return Ok(false);
     };
-    share.claims.push(begun.elapsed());
+    stats.claim_latencies.push(begun.elapsed());
     for _ in batch.jobs() {
-        work(load).await;
+        simulate_handler(load).await;
     }
     batch.settle_all(Settlement::Ack).await?;
     Ok(true)
 }
 
-async fn lease(queue: &Lease<RealHost>, load: Load, share: &mut Share) -> Result<bool, ClaimError> {
+async fn lease(
+    queue: &Lease<LiveHost>,
+    load: Load,
+    stats: &mut WorkerStats,
+) -> Result<bool, ClaimError> {
     let begun = Instant::now();
     let deliveries = queue.claim(load.batch).await?;
     if deliveries.is_empty() {
         return Ok(false);
     }
-    share.claims.push(begun.elapsed());
+    stats.claim_latencies.push(begun.elapsed());
     for mut delivery in deliveries {
-        work(load).await;
+        simulate_handler(load).await;
         delivery.ack().await?;
     }
     Ok(true)
 }
 
 async fn advisory(
-    queue: &Advisory<RealHost>,
+    queue: &Advisory<LiveHost>,
     load: Load,
-    share: &mut Share,
+    stats: &mut WorkerStats,
 ) -> Result<bool, ClaimError> {
     let begun = Instant::now();
     let deliveries = queue.claim(load.batch).await?;
     if deliveries.is_empty() {
         return Ok(false);
     }
-    share.claims.push(begun.elapsed());
+    stats.claim_latencies.push(begun.elapsed());
     for mut delivery in deliveries {
-        work(load).await;
+        simulate_handler(load).await;
         delivery.settle(Settlement::Ack).await?;
     }
     Ok(true)
 }
 
 /// Begins a transaction at READ COMMITTED as the forms do: with one message.
-async fn begin(session: &mut RealSession) -> Result<(), String> {
+async fn begin(session: &mut LiveSession) -> Result<(), String> {
     let sql = match session.dialect() {
         Dialect::MySql | Dialect::MariaDb => {
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION"
         }
         Dialect::Postgres | Dialect::Sqlite => "BEGIN ISOLATION LEVEL READ COMMITTED",
     };
-    let begun = session.batch(sql).await.map_err(|e| e.to_string())?;
+    let begun = session
+        .batch_execute(sql)
+        .await
+        .map_err(|e| e.to_string())?;
     begun
         .error
         .map_or(Ok(()), |error| Err(format!("{sql}: {error}")))
 }
 
 /// A statement with numbers as arguments.
-async fn exec(session: &mut RealSession, sql: &str, args: &[i64]) -> Result<(), String> {
+async fn exec(session: &mut LiveSession, sql: &str, args: &[i64]) -> Result<(), String> {
     let args: Vec<Value> = args.iter().map(|n| Value::Int(*n)).collect();
-    let reply = session.exec(sql, &args).await;
+    let reply = session.execute(sql, &args).await;
     reply.map(drop).map_err(|error| format!("{sql}: {error}"))
 }
 
 /// The rows of one worker, as the forms touch them, but known beforehand.
-async fn raw(
-    host: RealHost,
+async fn run_baseline(
+    host: LiveHost,
     dialect: Dialect,
-    way: Way,
+    workload: Workload,
     load: Load,
     worker: u32,
-) -> Result<Share, String> {
+) -> Result<WorkerStats, String> {
     let place = |n: usize| match dialect {
         Dialect::Postgres => format!("${n}"),
         _ => "?".to_owned(),
@@ -347,9 +369,9 @@ async fn raw(
     // As many round trips as the forms need.
     let stamps_in_transaction = matches!(dialect, Dialect::MySql | Dialect::MariaDb);
     let mut session = connect(&host).await?;
-    let mut share = Share {
+    let mut stats = WorkerStats {
         connections: 1,
-        ..Share::default()
+        ..WorkerStats::default()
     };
     let from = u64::from(load.rows) * u64::from(worker) / u64::from(load.workers);
     let to = u64::from(load.rows) * u64::from(worker + 1) / u64::from(load.workers);
@@ -357,43 +379,43 @@ async fn raw(
     while next <= to as i64 {
         let end = (to as i64).min(next + i64::from(load.batch) - 1);
         let begun = Instant::now();
-        if way == Way::RawTransaction || stamps_in_transaction {
+        if workload == Workload::RawTransaction || stamps_in_transaction {
             begin(&mut session).await?;
             exec(&mut session, &select, &[next, end]).await?;
         }
-        if way == Way::RawStatements {
+        if workload == Workload::RawStatements {
             exec(&mut session, &stamp, &[next, end]).await?;
             if stamps_in_transaction {
                 run(&mut session, "COMMIT").await?;
             }
         }
-        share.claims.push(begun.elapsed());
+        stats.claim_latencies.push(begun.elapsed());
         for id in next..=end {
-            work(load).await;
+            simulate_handler(load).await;
             exec(&mut session, &delete, &[id]).await?;
         }
-        if way == Way::RawTransaction {
+        if workload == Workload::RawTransaction {
             run(&mut session, "COMMIT").await?;
         }
         next = end + 1;
     }
-    share.done = Some(Instant::now());
-    Ok(share)
+    stats.finished_at = Some(Instant::now());
+    Ok(stats)
 }
 
 /// Takes by deleting: nothing comes back when a worker dies.
-async fn pop(host: RealHost, dialect: Dialect, load: Load) -> Result<Share, String> {
+async fn pop(host: LiveHost, dialect: Dialect, load: Load) -> Result<WorkerStats, String> {
     let mut session = connect(&host).await?;
-    let mut share = Share {
+    let mut stats = WorkerStats {
         connections: 1,
-        ..Share::default()
+        ..WorkerStats::default()
     };
     let mut empty = 0;
-    while empty < EMPTY {
+    while empty < MAX_EMPTY_CLAIMS {
         let begun = Instant::now();
         let rows = match dialect {
-            Dialect::MySql | Dialect::MariaDb => pop_selected(&mut session, load.batch).await?,
-            _ => pop_returned(&mut session, dialect, load.batch).await?,
+            Dialect::MySql | Dialect::MariaDb => pop_with_select(&mut session, load.batch).await?,
+            _ => pop_with_returning(&mut session, dialect, load.batch).await?,
         };
         if rows == 0 {
             empty += 1;
@@ -401,18 +423,18 @@ async fn pop(host: RealHost, dialect: Dialect, load: Load) -> Result<Share, Stri
             continue;
         }
         empty = 0;
-        share.claims.push(begun.elapsed());
+        stats.claim_latencies.push(begun.elapsed());
         for _ in 0..rows {
-            work(load).await;
+            simulate_handler(load).await;
         }
-        share.done = Some(Instant::now());
+        stats.finished_at = Some(Instant::now());
     }
-    Ok(share)
+    Ok(stats)
 }
 
 /// One statement that deletes and returns; how many rows.
-async fn pop_returned(
-    session: &mut RealSession,
+async fn pop_with_returning(
+    session: &mut LiveSession,
     dialect: Dialect,
     batch: u32,
 ) -> Result<usize, String> {
@@ -425,17 +447,17 @@ async fn pop_returned(
              DELETE FROM job USING taken WHERE job.id = taken.id RETURNING job.id, job.body"
         }
     };
-    let reply = session.exec(sql, &[Value::Int(i64::from(batch))]).await;
+    let reply = session.execute(sql, &[Value::Int(i64::from(batch))]).await;
     reply
         .map(|reply| reply.rows.len())
         .map_err(|error| error.to_string())
 }
 
 /// Where a DELETE returns nothing: choose, delete and commit; how many rows.
-async fn pop_selected(session: &mut RealSession, batch: u32) -> Result<usize, String> {
+async fn pop_with_select(session: &mut LiveSession, batch: u32) -> Result<usize, String> {
     begin(session).await?;
     let sql = "SELECT id, body FROM job ORDER BY id LIMIT ? FOR UPDATE SKIP LOCKED";
-    let chosen = session.exec(sql, &[Value::Int(i64::from(batch))]).await;
+    let chosen = session.execute(sql, &[Value::Int(i64::from(batch))]).await;
     let chosen = chosen.map_err(|error| error.to_string())?;
     let ids: Vec<Value> = chosen
         .rows
@@ -445,7 +467,7 @@ async fn pop_selected(session: &mut RealSession, batch: u32) -> Result<usize, St
     if !ids.is_empty() {
         let marks = vec!["?"; ids.len()].join(", ");
         let sql = format!("DELETE FROM job WHERE id IN ({marks})");
-        let deleted = session.exec(&sql, &ids).await;
+        let deleted = session.execute(&sql, &ids).await;
         deleted.map_err(|error| error.to_string())?;
     }
     run(session, "COMMIT").await?;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::grammar::Numbers;
+use crate::grammar::Rng;
 
 /// From this depth on a rule takes its simplest form.
-const DEPTH: usize = 9;
+const MAX_DEPTH: usize = 9;
 
 /// The forms of each rule that one product has.
 pub(super) struct Rules(BTreeMap<&'static str, Vec<&'static str>>);
@@ -14,7 +14,7 @@ pub(super) struct Rules(BTreeMap<&'static str, Vec<&'static str>>);
 #[derive(Clone)]
 pub(super) struct Shape {
     pub(super) rule: &'static str,
-    form: &'static str,
+    production: &'static str,
     /// Decides on `@` and `<one|other>`.
     seed: u64,
     parts: Vec<Shape>,
@@ -22,15 +22,15 @@ pub(super) struct Shape {
 
 /// The aliases that a part of a statement may name.
 #[derive(Clone, Default)]
-struct Sight {
+struct Scope {
     level: usize,
     own: Vec<String>,
-    around: Vec<String>,
+    outer: Vec<String>,
 }
 
 impl Rules {
     /// The rules for the product with this letter.
-    pub(super) fn of(product: char) -> Rules {
+    pub(super) fn for_product(product: char) -> Rules {
         let mut rules = BTreeMap::<_, Vec<_>>::new();
         let mut name = "";
         for line in include_str!("rules.txt")
@@ -55,30 +55,30 @@ impl Rules {
     }
 
     /// A random shape of a rule.
-    pub(super) fn grow(&self, rule: &'static str, depth: usize, numbers: &mut Numbers) -> Shape {
+    pub(super) fn generate(&self, rule: &'static str, depth: usize, rng: &mut Rng) -> Shape {
         let forms = &self.0[rule];
-        let form = match depth < DEPTH {
-            true => numbers.pick(forms),
+        let form = match depth < MAX_DEPTH {
+            true => rng.pick(forms),
             false => forms[0],
         };
-        let seed = numbers.next(usize::MAX) as u64;
-        let parts = form.split('{').skip(1).map(|hole| {
-            let hole = hole.trim_start_matches(['>', '!']);
-            let end = hole.find([' ', '}']).expect("a hole ends");
-            self.grow(&hole[..end], depth + 1, numbers)
+        let seed = rng.next(usize::MAX) as u64;
+        let parts = form.split('{').skip(1).map(|placeholder| {
+            let placeholder = placeholder.trim_start_matches(['>', '!']);
+            let end = placeholder.find([' ', '}']).expect("a hole ends");
+            self.generate(&placeholder[..end], depth + 1, rng)
         });
         Shape {
             rule,
-            form,
+            production: form,
             seed,
             parts: parts.collect(),
         }
     }
 
     /// Shapes in which one part has given way to a simplest one, or to a part of its own.
-    pub(super) fn simpler(&self, shape: &Shape, numbers: &mut Numbers) -> Vec<Shape> {
+    pub(super) fn shrink(&self, shape: &Shape, rng: &mut Rng) -> Vec<Shape> {
         let mut found: Vec<_> = (0..3)
-            .map(|_| self.grow(shape.rule, DEPTH, numbers))
+            .map(|_| self.generate(shape.rule, MAX_DEPTH, rng))
             .collect();
         let mut below: Vec<_> = shape.parts.iter().collect();
         while let Some(part) = below.pop() {
@@ -87,7 +87,7 @@ impl Rules {
         }
         found.retain(|other| other.size() < shape.size());
         for (at, part) in shape.parts.iter().enumerate() {
-            for simpler in self.simpler(part, numbers) {
+            for simpler in self.shrink(part, rng) {
                 let mut other = shape.clone();
                 other.parts[at] = simpler;
                 found.push(other);
@@ -105,63 +105,63 @@ impl Shape {
 
     /// Its SQL.
     pub(super) fn text(&self) -> String {
-        let text = self.text_in(&Sight::default());
+        let text = self.text_in(&Scope::default());
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
-    fn text_in(&self, sight: &Sight) -> String {
-        let mut numbers = Numbers::new(self.seed);
+    fn text_in(&self, scope: &Scope) -> String {
+        let mut rng = Rng::new(self.seed);
         let mut parts = self.parts.iter();
         let mut text = String::new();
-        let mut rest = self.form;
+        let mut rest = self.production;
         while let Some(at) = rest.find(['{', '<', '@']) {
             let sign = &rest[at..=at];
             text += &rest[..at];
             rest = &rest[at + 1..];
             let inside;
             match sign {
-                "@" => text += sight.alias(&mut numbers),
+                "@" => text += scope.alias(&mut rng),
                 "{" => {
                     (inside, rest) = rest.split_once('}').expect("a hole ends");
                     let part = parts.next().expect("every hole is filled");
-                    text += &part.text_in(&sight.in_hole(inside));
+                    text += &part.text_in(&scope.for_placeholder(inside));
                 }
                 _ if rest.is_empty() || rest.starts_with([' ', '=', '>']) => text += sign,
                 _ => {
                     (inside, rest) = rest.split_once('>').expect("a choice ends");
-                    text += numbers.pick(&inside.split('|').collect::<Vec<_>>());
+                    text += rng.pick(&inside.split('|').collect::<Vec<_>>());
                 }
             }
         }
-        (text + rest).replace('$', &sight.prefix())
+        (text + rest).replace('$', &scope.prefix())
     }
 }
 
-impl Sight {
+impl Scope {
     /// What makes the aliases of this query differ from those around it.
     fn prefix(&self) -> String {
         "i".repeat(self.level)
     }
 
-    fn alias(&self, numbers: &mut Numbers) -> &str {
-        let is_own = (numbers.next(3) > 0 && !self.own.is_empty()) || self.around.is_empty();
-        let aliases = if is_own { &self.own } else { &self.around };
-        &aliases[numbers.next(aliases.len())]
+    fn alias(&self, rng: &mut Rng) -> &str {
+        let is_own = (rng.next(3) > 0 && !self.own.is_empty()) || self.outer.is_empty();
+        let aliases = if is_own { &self.own } else { &self.outer };
+        &aliases[rng.next(aliases.len())]
     }
 
-    fn in_hole(&self, hole: &str) -> Sight {
-        let mut sight = self.clone();
-        if let Some((_, aliases)) = hole.split_once(' ') {
+    fn for_placeholder(&self, placeholder: &str) -> Scope {
+        let mut scope = self.clone();
+        if let Some((_, aliases)) = placeholder.split_once(' ') {
             let named = |alias| format!("{}{alias}", self.prefix());
-            sight.own = aliases.chars().map(named).collect();
+            scope.own = aliases.chars().map(named).collect();
         }
-        if hole.starts_with(['>', '!']) {
-            sight.level += 1;
-            sight.around.append(&mut sight.own);
+        if placeholder.starts_with(['>', '!']) {
+            scope.level += 1;
+            scope.outer.append(&mut scope.own);
         }
-        if hole.starts_with('!') {
-            sight.around.clear();
+        if placeholder.starts_with('!') {
+            scope.outer.clear();
         }
-        sight
+        scope
     }
 }

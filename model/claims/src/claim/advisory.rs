@@ -16,21 +16,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::error::{ClaimError, Doing};
-use super::keys::{KeyHold, KeyTable};
+use super::error::{ClaimError, Phase};
+use super::keys::{KeyGuard, KeyTable};
 use super::mutation::Mutation;
 use super::pool::{Pool, Pooled};
 use super::settle::{Job, Settlement, send_settlement};
-use super::statements::{AdvisoryStatements, Rules};
-use super::table::{Form, Table};
-use super::text::{Statement, Values};
+use super::statements::{AdvisoryStatements, SqlOptions};
+use super::table::{ClaimStrategy, Table};
+use super::text::{Params, Statement};
 use super::token::Clock;
 use crate::retry::Begin;
 use crate::sync::Lock;
-use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, Reply, Session, Value};
+use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value};
 
 /// How long the release of a dropped delivery may take before its connection is closed.
-const RELEASE: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The settings of an advisory queue.
 #[derive(Clone, Debug, Default)]
@@ -66,10 +66,10 @@ struct Shared<H: Host> {
 struct State<H: Host> {
     closed: bool,
     /// The locks that are held, by delivery.
-    held: Vec<(u64, Held<H>)>,
+    held: Vec<(u64, HeldLock<H>)>,
     next: u64,
     /// Keys of deliveries in work, held or not (a delivery in its transaction has its lock itself).
-    in_work: usize,
+    in_flight: usize,
 }
 
 impl<H: Host> Default for State<H> {
@@ -78,26 +78,30 @@ impl<H: Host> Default for State<H> {
             closed: false,
             held: Vec::new(),
             next: 0,
-            in_work: 0,
+            in_flight: 0,
         }
     }
 }
 
 /// A connection whose session holds a key. Dropping it closes the connection, and so unlocks.
-struct Held<H: Host> {
+struct HeldLock<H: Host> {
     session: Pooled<H>,
     key: Arc<str>,
-    local: Option<KeyHold>,
+    local: Option<KeyGuard>,
 }
 
 impl<H: Host> Shared<H> {
-    fn values(&self) -> Values {
-        Values {
-            instants: self.table.instants_on(self.dialect),
+    fn values(&self) -> Params {
+        Params {
+            timestamp_type: self.table.timestamp_type_on(self.dialect),
             now_micros: self.pool.host().now_micros(),
             group: self.options.group.clone(),
-            dead_group: self.table.dead_group().cloned().map(Value::Text),
-            ..Values::default()
+            dead_group: self
+                .table
+                .dead_letter_group_name()
+                .cloned()
+                .map(Value::Text),
+            ..Params::default()
         }
     }
 
@@ -107,26 +111,26 @@ impl<H: Host> Shared<H> {
 
     /// Gives a key back, and returns the connection if it is clean: unless the server confirms that
     /// the key was held, it is closed.
-    async fn unlock(&self, mut held: Held<H>) -> Option<Pooled<H>> {
+    async fn unlock(&self, mut held: HeldLock<H>) -> Option<Pooled<H>> {
         let confirmed = match &self.statements.unlock {
             None => true,
             Some(statement) => {
-                let values = Values {
+                let values = Params {
                     key: Some(Arc::clone(&held.key)),
-                    ..Values::default()
+                    ..Params::default()
                 };
                 let reply = exec(self, &mut held.session, "unlock", statement, &values).await;
-                reply.is_ok_and(|reply| says_yes(&reply))
+                reply.is_ok_and(|reply| is_true(&reply))
             }
         };
-        let Held { session, local, .. } = held;
+        let HeldLock { session, local, .. } = held;
         // The key before the connection: the next user of the connection may want it.
         drop(local);
         (confirmed || self.mutated(Mutation::IgnoreUnlock)).then_some(session)
     }
 
     /// Gives a key back and the connection to the pool.
-    async fn release(&self, held: Held<H>) {
+    async fn release(&self, held: HeldLock<H>) {
         if let Some(session) = self.unlock(held).await {
             session.put_back();
         }
@@ -134,7 +138,7 @@ impl<H: Host> Shared<H> {
 }
 
 /// Whether a reply is one true value. `NULL` is no.
-pub(super) fn says_yes(reply: &Reply) -> bool {
+pub(super) fn is_true(reply: &QueryResult) -> bool {
     match reply.scalar() {
         Some(Value::Bool(yes)) => *yes,
         Some(value) => value.as_int() == Some(1),
@@ -143,10 +147,10 @@ pub(super) fn says_yes(reply: &Reply) -> bool {
 }
 
 /// What one attempt to take a candidate came to.
-enum Taken<H: Host> {
-    Job(Job, Held<H>),
+enum TakeOutcome<H: Host> {
+    Claimed(Job, HeldLock<H>),
     /// Somebody holds the key, or the row was settled meanwhile; the connection is clean.
-    Not(Option<Pooled<H>>),
+    Skipped(Option<Pooled<H>>),
 }
 
 impl<H: Host> Advisory<H> {
@@ -160,10 +164,10 @@ impl<H: Host> Advisory<H> {
         table: Table,
         options: AdvisoryOptions,
     ) -> Result<Advisory<H>, ClaimError> {
-        let rules = Rules {
+        let rules = SqlOptions {
             clock: options.clock,
             mutation: options.mutation,
-            ..Rules::of(Form::Advisory)
+            ..SqlOptions::new(ClaimStrategy::Advisory)
         };
         let statements = AdvisoryStatements::new(dialect, &table, rules, !options.without_probe)?;
         Ok(Advisory {
@@ -202,8 +206,8 @@ impl<H: Host> Advisory<H> {
             if keys.contains(&key) {
                 continue;
             }
-            let own = match session.take() {
-                Some(own) => own,
+            let connection = match session.take() {
+                Some(connection) => connection,
                 // Waiting for a connection while holding others could wait for ourselves.
                 None => match shared
                     .pool
@@ -211,16 +215,16 @@ impl<H: Host> Advisory<H> {
                     .await
                     .map_err(ClaimError::Connect)?
                 {
-                    Some(own) => own,
+                    Some(connection) => connection,
                     None => break,
                 },
             };
-            match self.take(own, id, &key).await? {
-                Taken::Job(job, held) => {
+            match self.try_claim(connection, id, &key).await? {
+                TakeOutcome::Claimed(job, held) => {
                     keys.push(key);
                     deliveries.push(self.deliver(job, held));
                 }
-                Taken::Not(own) => session = own,
+                TakeOutcome::Skipped(connection) => session = connection,
             }
         }
         if let Some(session) = session {
@@ -236,29 +240,29 @@ impl<H: Host> Advisory<H> {
         limit: u32,
     ) -> Result<Vec<(Value, Arc<str>)>, ClaimError> {
         let shared = &self.shared;
-        let Some(own) = session else {
+        let Some(connection) = session else {
             return Ok(Vec::new());
         };
         let mut values = shared.values();
         values.limit = i64::from(limit);
         if !shared.statements.probes {
             // Read past the keys in work, which the database cannot leave out.
-            let in_work = shared.state.with(|state| state.in_work);
-            let in_work = in_work.max(shared.options.keys.held());
-            values.limit = values.limit.saturating_add(in_work as i64);
+            let in_flight = shared.state.with(|state| state.in_flight);
+            let in_flight = in_flight.max(shared.options.keys.held_count());
+            values.limit = values.limit.saturating_add(in_flight as i64);
         }
         let statement = &shared.statements.candidates;
         shared.pool.host().name_step("choose");
-        let reply = own
-            .exec(&statement.text(&values), &statement.bind(&values))
+        let reply = connection
+            .execute(&statement.text(&values), &statement.bind(&values))
             .await;
         let reply = match reply {
             Ok(reply) => reply,
             Err(error) => {
-                if let Some(own) = session.take()
+                if let Some(connection) = session.take()
                     && error.class != ErrorClass::ConnectionLost
                 {
-                    own.put_back();
+                    connection.put_back();
                 }
                 // Nothing was written: a lost connection leaves nothing open.
                 return Err(ClaimError::Database(error));
@@ -268,39 +272,41 @@ impl<H: Host> Advisory<H> {
             let key = row.get(1).and_then(Value::as_str);
             match (row.first(), key) {
                 (Some(id), Some(key)) => Ok((id.clone(), Arc::from(key))),
-                _ => Err(ClaimError::Contents("a candidate without id or key".into())),
+                _ => Err(ClaimError::InvalidData(
+                    "a candidate without id or key".into(),
+                )),
             }
         };
         reply.rows.iter().map(candidate).collect()
     }
 
     /// Locks the key of a candidate without waiting, then takes the row if it is still claimable.
-    async fn take(
+    async fn try_claim(
         &self,
         mut session: Pooled<H>,
         id: Value,
         key: &Arc<str>,
-    ) -> Result<Taken<H>, ClaimError> {
+    ) -> Result<TakeOutcome<H>, ClaimError> {
         let shared = &self.shared;
         let mut local = None;
         // From here on the session may hold the key: an early return closes it.
         match &shared.statements.lock {
             None => match shared.options.keys.try_lock(key) {
                 Some(hold) => local = Some(hold),
-                None => return Ok(Taken::Not(Some(session))),
+                None => return Ok(TakeOutcome::Skipped(Some(session))),
             },
             Some(statement) => {
                 let mut values = shared.values();
                 values.key = Some(Arc::clone(key));
                 let reply = exec(shared, &mut session, "lock", statement, &values).await;
                 match reply {
-                    Ok(reply) if says_yes(&reply) => {}
-                    Ok(_) => return Ok(Taken::Not(Some(session))),
+                    Ok(reply) if is_true(&reply) => {}
+                    Ok(_) => return Ok(TakeOutcome::Skipped(Some(session))),
                     Err(error) => return Err(ClaimError::Database(error)),
                 }
             }
         }
-        let mut held = Held {
+        let mut held = HeldLock {
             session,
             key: Arc::clone(key),
             local,
@@ -308,7 +314,7 @@ impl<H: Host> Advisory<H> {
         let mut values = shared.values();
         values.id = Some(id);
         let take = &shared.statements.take;
-        let counted = match &take.count {
+        let counted = match &take.increment {
             None => Ok(true),
             Some(count) => exec(shared, &mut held.session, "take", count, &values)
                 .await
@@ -323,9 +329,9 @@ impl<H: Host> Advisory<H> {
         };
         let jobs = match row {
             Ok(None) => Vec::new(),
-            Ok(Some(reply)) => Job::read(&reply, &shared.table, None)?,
+            Ok(Some(reply)) => Job::from_result(&reply, &shared.table, None)?,
             Err(error) => {
-                let error = ClaimError::of(Doing::Claim, error);
+                let error = ClaimError::from_db_error(Phase::Claim, error);
                 if !matches!(error, ClaimError::Ambiguous { .. }) {
                     shared.release(held).await;
                 }
@@ -333,20 +339,20 @@ impl<H: Host> Advisory<H> {
             }
         };
         match jobs.into_iter().next() {
-            Some(job) => Ok(Taken::Job(job, held)),
-            None => Ok(Taken::Not(shared.unlock(held).await)),
+            Some(job) => Ok(TakeOutcome::Claimed(job, held)),
+            None => Ok(TakeOutcome::Skipped(shared.unlock(held).await)),
         }
     }
 
-    fn deliver(&self, job: Job, held: Held<H>) -> AdvisoryDelivery<H> {
+    fn deliver(&self, job: Job, held: HeldLock<H>) -> AdvisoryDelivery<H> {
         let shared = &self.shared;
         let attempt = job.attempt().map_or(Value::Null, Value::Int);
         let now = shared.pool.host().now_micros().into();
-        let told = [job.id().clone(), attempt, Value::Null, now];
-        shared.pool.host().note("claimed", &told);
+        let fields = [job.id().clone(), attempt, Value::Null, now];
+        shared.pool.host().emit("claimed", &fields);
         let number = shared.state.with(|state| {
             state.next += 1;
-            state.in_work += 1;
+            state.in_flight += 1;
             state.held.push((state.next, held));
             state.next
         });
@@ -355,7 +361,7 @@ impl<H: Host> Advisory<H> {
             job,
             number,
             transaction: None,
-            open: true,
+            unsettled: true,
         }
     }
 
@@ -375,11 +381,11 @@ async fn exec<H: Host>(
     session: &mut Pooled<H>,
     step: &str,
     statement: &Statement,
-    values: &Values,
-) -> Result<Reply, DbError> {
+    values: &Params,
+) -> Result<QueryResult, DbError> {
     shared.pool.host().name_step(step);
     session
-        .exec(&statement.text(values), &statement.bind(values))
+        .execute(&statement.text(values), &statement.bind(values))
         .await
 }
 
@@ -398,9 +404,9 @@ pub struct AdvisoryDelivery<H: Host> {
     job: Job,
     number: u64,
     /// The lock's connection while a transaction of the handler is open on it.
-    transaction: Option<Held<H>>,
+    transaction: Option<HeldLock<H>>,
     /// Not settled yet.
-    open: bool,
+    unsettled: bool,
 }
 
 impl<H: Host> AdvisoryDelivery<H> {
@@ -410,7 +416,7 @@ impl<H: Host> AdvisoryDelivery<H> {
     }
 
     /// Takes the lock's connection out of the queue's hands; `None` if the queue was closed.
-    fn held(&mut self) -> Option<Held<H>> {
+    fn take_lock(&mut self) -> Option<HeldLock<H>> {
         self.shared.state.with(|state| {
             let number = self.number;
             let index = state.held.iter().position(|(other, _)| *other == number)?;
@@ -429,7 +435,7 @@ impl<H: Host> AdvisoryDelivery<H> {
         isolation: Option<Isolation>,
     ) -> Result<&mut H::Session, ClaimError> {
         if self.transaction.is_none() {
-            let mut held = self.held().ok_or(ClaimError::Closed)?;
+            let mut held = self.take_lock().ok_or(ClaimError::Closed)?;
             self.shared.pool.host().name_step("begin");
             let begin = Begin::new(self.shared.dialect, isolation);
             let begun = begin.send(&mut *held.session).await;
@@ -450,21 +456,21 @@ impl<H: Host> AdvisoryDelivery<H> {
     /// lock has deleted it. [`ClaimError::Ambiguous`]: not known. Whatever it is, the key is given
     /// back, and the row is delivered again if the settlement had no effect.
     pub async fn settle(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
-        if !self.open {
+        if !self.unsettled {
             return Err(ClaimError::Closed);
         }
         let shared = Arc::clone(&self.shared);
         let statements = shared.statements.settle.statements(settlement)?;
-        let (mut held, in_transaction) = match (self.transaction.take(), self.held()) {
+        let (mut held, in_transaction) = match (self.transaction.take(), self.take_lock()) {
             (Some(held), _) => (held, true),
             (None, Some(held)) => (held, false),
             (None, None) => return Err(ClaimError::Closed),
         };
-        self.open = false;
-        shared.state.with(|state| state.in_work -= 1);
+        self.unsettled = false;
+        shared.state.with(|state| state.in_flight -= 1);
         let mut values = shared.values();
         values.id = Some(self.job.id().clone());
-        values.retry(settlement);
+        values.set_retry_delay(settlement);
         if shared.mutated(Mutation::UnlockBeforeSettle) {
             return self
                 .settle_unlocked(held, statements, &values, settlement)
@@ -472,7 +478,7 @@ impl<H: Host> AdvisoryDelivery<H> {
         }
         let session = &mut *held.session;
         let host = shared.pool.host();
-        let answer = send_settlement(
+        let result = send_settlement(
             host,
             session,
             statements,
@@ -481,52 +487,52 @@ impl<H: Host> AdvisoryDelivery<H> {
             in_transaction,
         )
         .await;
-        let answer = self.conclude(answer, settlement);
-        if !matches!(answer, Err(ClaimError::Ambiguous { .. })) {
+        let result = self.finish_settlement(result, settlement);
+        if !matches!(result, Err(ClaimError::Ambiguous { .. })) {
             shared.release(held).await;
         }
-        answer
+        result
     }
 
     /// The mistake: the key first, the settlement afterwards on another connection.
     async fn settle_unlocked(
         &mut self,
-        held: Held<H>,
+        held: HeldLock<H>,
         statements: &[Statement],
-        values: &Values,
+        values: &Params,
         settlement: Settlement,
     ) -> Result<(), ClaimError> {
         let shared = Arc::clone(&self.shared);
         shared.release(held).await;
         let mut session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
         let host = shared.pool.host();
-        let answer =
+        let result =
             send_settlement(host, &mut *session, statements, values, settlement, false).await;
         session.put_back();
-        self.conclude(answer, settlement)
+        self.finish_settlement(result, settlement)
     }
 
     /// What the answer to a settlement means.
-    fn conclude(
+    fn finish_settlement(
         &self,
-        answer: Result<Option<u64>, ClaimError>,
+        result: Result<Option<u64>, ClaimError>,
         settlement: Settlement,
     ) -> Result<(), ClaimError> {
-        let note = |name| {
+        let emit = |name| {
             let values = [self.job.id().clone(), settlement.name().into()];
-            self.shared.pool.host().note(name, &values);
+            self.shared.pool.host().emit(name, &values);
         };
-        match answer {
+        match result {
             Ok(None | Some(1)) => {
-                note("settled");
+                emit("settled");
                 Ok(())
             }
             Ok(Some(rows)) => {
-                note("left");
-                Err(ClaimError::hit(rows))
+                emit("left");
+                Err(ClaimError::unexpected_row_count(rows))
             }
             Err(error) => {
-                note("left");
+                emit("left");
                 Err(error)
             }
         }
@@ -535,20 +541,20 @@ impl<H: Host> AdvisoryDelivery<H> {
 
 impl<H: Host> Drop for AdvisoryDelivery<H> {
     fn drop(&mut self) {
-        if !self.open {
+        if !self.unsettled {
             return;
         }
         let host = self.shared.pool.host().clone();
-        host.note("left", &[self.job.id().clone(), "release".into()]);
-        self.shared.state.with(|state| state.in_work -= 1);
+        host.emit("left", &[self.job.id().clone(), "release".into()]);
+        self.shared.state.with(|state| state.in_flight -= 1);
         // In a transaction: closing the connection rolls back and unlocks.
         drop(self.transaction.take());
-        if let Some(held) = self.held() {
+        if let Some(held) = self.take_lock() {
             let shared = Arc::clone(&self.shared);
             let release = host.clone();
             host.spawn(async move {
                 // Dropped when the time runs out, which closes the connection.
-                let _ = release.timeout(RELEASE, shared.release(held)).await;
+                let _ = release.timeout(RELEASE_TIMEOUT, shared.release(held)).await;
             });
         }
     }

@@ -8,7 +8,7 @@ use rowlock_model::{DbError, Dialect, ErrorClass};
 
 /// What was going on when the connection was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Doing {
+pub enum Phase {
     /// Taking rows into work.
     Claim,
     /// Settling one.
@@ -45,7 +45,7 @@ pub enum ClaimError {
     #[error("the connection was lost, the outcome is not known: {error}")]
     Ambiguous {
         /// What was going on.
-        doing: Doing,
+        phase: Phase,
         /// What the connection said.
         error: DbError,
     },
@@ -69,18 +69,18 @@ pub enum ClaimError {
     Declaration(#[from] DeclarationError),
     /// The table's contents contradict its description; what is wrong.
     #[error("the table is not as described: {0}")]
-    Contents(Arc<str>),
+    InvalidData(Arc<str>),
 }
 
 /// What the caller of a failed operation does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Next {
+pub enum Recovery {
     /// Try the same again, after a pause.
     TryAgain,
     /// Leave the delivery: its row is, or will be, delivered again. Handlers must bear that.
     Redelivered,
     /// Leave the delivery: whether its row will be delivered again is not known.
-    PerhapsRedelivered,
+    MaybeRedelivered,
     /// Trying again will not help: the program or the table must be corrected, or the queue is
     /// closed.
     GiveUp,
@@ -88,34 +88,34 @@ pub enum Next {
 
 impl ClaimError {
     /// What to do next.
-    pub fn next(&self) -> Next {
+    pub fn recovery(&self) -> Recovery {
         match self {
-            ClaimError::Connect(_) => Next::TryAgain,
+            ClaimError::Connect(_) => Recovery::TryAgain,
             ClaimError::Database(error) => match error.class {
                 ErrorClass::Serialization
                 | ErrorClass::Deadlock
                 | ErrorClass::Contention
                 | ErrorClass::Cancelled
-                | ErrorClass::ConnectionLost => Next::TryAgain,
-                _ => Next::GiveUp,
+                | ErrorClass::ConnectionLost => Recovery::TryAgain,
+                _ => Recovery::GiveUp,
             },
             ClaimError::LeaseLost | ClaimError::RowGone | ClaimError::RolledBack => {
-                Next::Redelivered
+                Recovery::Redelivered
             }
             ClaimError::Ambiguous {
-                doing: Doing::Claim,
+                phase: Phase::Claim,
                 ..
-            } => Next::TryAgain,
-            ClaimError::Ambiguous { .. } => Next::PerhapsRedelivered,
+            } => Recovery::TryAgain,
+            ClaimError::Ambiguous { .. } => Recovery::MaybeRedelivered,
             ClaimError::Closed
             | ClaimError::Declaration(_)
-            | ClaimError::Contents(_)
-            | ClaimError::ServerTooOld { .. } => Next::GiveUp,
+            | ClaimError::InvalidData(_)
+            | ClaimError::ServerTooOld { .. } => Recovery::GiveUp,
         }
     }
 
     /// Whether the connection is gone.
-    pub(super) fn is_lost(&self) -> bool {
+    pub(super) fn is_connection_lost(&self) -> bool {
         match self {
             ClaimError::Ambiguous { .. } => true,
             ClaimError::Database(error) => error.class == ErrorClass::ConnectionLost,
@@ -124,19 +124,19 @@ impl ClaimError {
     }
 
     /// A settlement under a lock hit `rows` rows, and not one.
-    pub(super) fn hit(rows: u64) -> ClaimError {
+    pub(super) fn unexpected_row_count(rows: u64) -> ClaimError {
         match rows {
             0 => ClaimError::RowGone,
-            rows => ClaimError::Contents(
+            rows => ClaimError::InvalidData(
                 format!("one settlement hit {rows} rows: the id is not unique").into(),
             ),
         }
     }
 
     /// An error of the database while `doing`: the loss of the connection leaves the outcome open.
-    pub(super) fn of(doing: Doing, error: DbError) -> ClaimError {
+    pub(super) fn from_db_error(phase: Phase, error: DbError) -> ClaimError {
         match error.class {
-            ErrorClass::ConnectionLost => ClaimError::Ambiguous { doing, error },
+            ErrorClass::ConnectionLost => ClaimError::Ambiguous { phase, error },
             _ => ClaimError::Database(error),
         }
     }

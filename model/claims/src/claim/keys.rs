@@ -11,7 +11,7 @@ use crate::sync::Lock;
 /// knows nothing of other processes: **two processes on one file need the lease form.**
 #[derive(Clone, Debug, Default)]
 pub struct KeyTable {
-    held: Arc<Lock<BTreeSet<Arc<str>>>>,
+    held_count: Arc<Lock<BTreeSet<Arc<str>>>>,
 }
 
 impl KeyTable {
@@ -21,29 +21,29 @@ impl KeyTable {
     }
 
     /// Takes a key unless somebody holds it.
-    pub fn try_lock(&self, key: &Arc<str>) -> Option<KeyHold> {
-        let taken = self.held.with(|held| held.insert(Arc::clone(key)));
-        taken.then(|| KeyHold {
+    pub fn try_lock(&self, key: &Arc<str>) -> Option<KeyGuard> {
+        let taken = self.held_count.with(|held| held.insert(Arc::clone(key)));
+        taken.then(|| KeyGuard {
             table: self.clone(),
             key: Arc::clone(key),
         })
     }
 
     /// How many keys are held.
-    pub fn held(&self) -> usize {
-        self.held.with(|held| held.len())
+    pub fn held_count(&self) -> usize {
+        self.held_count.with(|held| held.len())
     }
 }
 
 /// A key that is held until this is dropped.
 #[derive(Debug)]
-pub struct KeyHold {
+pub struct KeyGuard {
     table: KeyTable,
     key: Arc<str>,
 }
 
-impl Drop for KeyHold {
+impl Drop for KeyGuard {
     fn drop(&mut self) {
-        self.table.held.with(|held| held.remove(&self.key));
+        self.table.held_count.with(|held| held.remove(&self.key));
     }
 }

@@ -12,26 +12,30 @@
 
 use std::sync::Arc;
 
-use super::advisory::says_yes;
-use super::error::{ClaimError, Doing};
+use super::advisory::is_true;
+use super::error::{ClaimError, Phase};
 use super::mutation::Mutation;
 use super::pool::{Pool, Pooled};
 use super::queue_key;
-use super::settle::{Job, Settlement, commit, in_claim_order, run_settlement, send_settlement};
+use super::settle::{
+    Job, Settlement, commit, run_settlement, send_settlement, sort_in_claim_order,
+};
 use super::slot::{Settling, SlotKey, Slots};
-use super::statements::{FifoGuard, LeaseClaim, LeaseStatements, Rules, fence_column};
-use super::table::{Form, Table};
-use super::text::{OfIds, Statement, Values};
-use super::token::{Clock, LeaseLength, Token, TokenRule};
+use super::statements::{FifoGuard, LeaseClaim, LeaseStatements, SqlOptions, fence_column};
+use super::table::{ClaimStrategy, Table};
+use super::text::{IdListStatement, Params, Statement};
+use super::token::{Clock, LeaseDuration, Token, TokenRule};
 use crate::retry::Begin;
 use crate::sync::Lock;
-use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, Reply, Session, Task, Value};
+use rowlock_model::{
+    DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Task, Value,
+};
 
 /// The settings of a lease queue.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseOptions {
     /// How long a claim holds without being extended; 30 seconds by default.
-    pub lease: LeaseLength,
+    pub lease: LeaseDuration,
     /// What a settlement must match.
     pub token: TokenRule,
     /// Whose clock decides.
@@ -42,7 +46,7 @@ pub struct LeaseOptions {
     /// a lease that runs. A queue is the rows of one group, or the table.
     pub fifo: Option<FifoGuard>,
     /// Do not extend leases: handlers are done within one, or lose it.
-    pub without_keeper: bool,
+    pub without_heartbeat: bool,
     /// A deliberate mistake, for checkers only.
     pub mutation: Option<Mutation>,
 }
@@ -52,7 +56,7 @@ pub struct LeaseOptions {
 /// Dropping it stops the extension of leases; deliveries can still be settled.
 pub struct Lease<H: Host> {
     shared: Arc<Shared<H>>,
-    keeper: Option<H::Task<()>>,
+    heartbeat: Option<H::Task<()>>,
 }
 
 /// What the queue, its keeper and its deliveries share.
@@ -69,16 +73,20 @@ pub(super) struct Shared<H: Host> {
 
 impl<H: Host> Shared<H> {
     /// Values that do not depend on a row.
-    pub(super) fn values(&self, now_micros: i64) -> Values {
-        Values {
-            instants: self.table.instants_on(self.dialect),
+    pub(super) fn values(&self, now_micros: i64) -> Params {
+        Params {
+            timestamp_type: self.table.timestamp_type_on(self.dialect),
             now_micros,
             expiry_micros: self.options.lease.expiry(now_micros),
             lease_micros: self.options.lease.as_micros(),
             group: self.options.group.clone(),
-            dead_group: self.table.dead_group().cloned().map(Value::Text),
+            dead_group: self
+                .table
+                .dead_letter_group_name()
+                .cloned()
+                .map(Value::Text),
             queue_key: Some(queue_key(&self.table, self.options.group.as_ref())),
-            ..Values::default()
+            ..Params::default()
         }
     }
 
@@ -88,11 +96,11 @@ impl<H: Host> Shared<H> {
         session: &mut Pooled<H>,
         step: &str,
         statement: &Statement,
-        values: &Values,
-    ) -> Result<Reply, DbError> {
+        values: &Params,
+    ) -> Result<QueryResult, DbError> {
         self.pool.host().name_step(step);
         session
-            .exec(&statement.text(values), &statement.bind(values))
+            .execute(&statement.text(values), &statement.bind(values))
             .await
     }
 
@@ -117,12 +125,12 @@ impl<H: Host> Lease<H> {
         table: Table,
         options: LeaseOptions,
     ) -> Result<Lease<H>, ClaimError> {
-        let rules = Rules {
+        let rules = SqlOptions {
             token: options.token,
             clock: options.clock,
             fifo: options.fifo,
             mutation: options.mutation,
-            ..Rules::of(Form::Lease)
+            ..SqlOptions::new(ClaimStrategy::Lease)
         };
         let statements = LeaseStatements::new(dialect, &table, rules)?;
         let fence = fence_column(&table, options.token)?.cloned();
@@ -136,11 +144,11 @@ impl<H: Host> Lease<H> {
             fence,
             closed: Lock::new(false),
         });
-        let keeper = (!shared.options.without_keeper).then(|| {
+        let heartbeat = (!shared.options.without_heartbeat).then(|| {
             let host = shared.pool.host().clone();
-            host.spawn(super::heartbeat::keep(Arc::clone(&shared)))
+            host.spawn(super::heartbeat::run_heartbeat(Arc::clone(&shared)))
         });
-        Ok(Lease { shared, keeper })
+        Ok(Lease { shared, heartbeat })
     }
 
     /// Takes at most `limit` rows into work, in claim order.
@@ -163,7 +171,7 @@ impl<H: Host> Lease<H> {
         };
         let mut values = shared.values(now);
         values.limit = i64::from(limit);
-        let claimed = self.take(&mut session, &values).await;
+        let claimed = self.run_claim(&mut session, &values).await;
         let jobs = match claimed {
             Ok(jobs) => {
                 session.put_back();
@@ -171,7 +179,7 @@ impl<H: Host> Lease<H> {
             }
             Err(error) => {
                 // A connection on which a guard or a transaction may be left is closed.
-                if matches!(&error, ClaimError::Database(_)) && self.is_one_statement() {
+                if matches!(&error, ClaimError::Database(_)) && self.is_single_statement() {
                     session.put_back();
                 }
                 return Err(error);
@@ -183,34 +191,38 @@ impl<H: Host> Lease<H> {
             let attempt = job.attempt().map_or(Value::Null, Value::Int);
             let until = Value::Int(token.expiry_micros);
             let values = [job.id().clone(), attempt, until, Value::Int(now)];
-            host.note("claimed", &values);
+            host.emit("claimed", &values);
             LeaseDelivery {
                 shared: Arc::clone(shared),
                 job,
                 slot,
-                open: true,
+                unsettled: true,
             }
         };
         Ok(jobs.into_iter().map(deliver).collect())
     }
 
-    fn is_one_statement(&self) -> bool {
+    fn is_single_statement(&self) -> bool {
         let statements = &self.shared.statements;
         statements.guard.is_none() && matches!(statements.claim, LeaseClaim::Single(_))
     }
 
     /// Runs the claim: as one statement where that is enough, otherwise in a transaction at READ
     /// COMMITTED, behind the guard of a FIFO queue.
-    async fn take(&self, session: &mut Pooled<H>, values: &Values) -> Result<Vec<Job>, ClaimError> {
+    async fn run_claim(
+        &self,
+        session: &mut Pooled<H>,
+        values: &Params,
+    ) -> Result<Vec<Job>, ClaimError> {
         let shared = &self.shared;
         if let (true, LeaseClaim::Single(claim)) =
-            (self.is_one_statement(), &shared.statements.claim)
+            (self.is_single_statement(), &shared.statements.claim)
         {
             let reply = shared.exec(session, "claim", claim, values).await;
-            let reply = reply.map_err(|error| ClaimError::of(Doing::Claim, error))?;
-            let jobs = Job::read(&reply, &shared.table, shared.fence.as_ref())?;
+            let reply = reply.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;
+            let jobs = Job::from_result(&reply, &shared.table, shared.fence.as_ref())?;
             return Ok(match shared.dialect {
-                Dialect::Sqlite => in_claim_order(jobs, &shared.table),
+                Dialect::Sqlite => sort_in_claim_order(jobs, &shared.table),
                 _ => jobs,
             });
         }
@@ -218,20 +230,20 @@ impl<H: Host> Lease<H> {
         let begin = Begin::new(shared.dialect, Some(Isolation::ReadCommitted));
         let begun = begin.send(&mut **session).await;
         begun.map_err(ClaimError::Database)?;
-        let jobs = match self.take_inside(session, values).await {
+        let jobs = match self.select_rows(session, values).await {
             Ok(jobs) => jobs,
             Err(error) => return Err(ClaimError::Database(error)),
         };
         let jobs = jobs.map_or_else(
             || Ok(Vec::new()),
-            |reply| Job::read(&reply, &shared.table, shared.fence.as_ref()),
+            |reply| Job::from_result(&reply, &shared.table, shared.fence.as_ref()),
         )?;
         let jobs = match &shared.statements.claim {
             LeaseClaim::Single(_) => jobs,
             LeaseClaim::Stamped { stamp, .. } => {
                 let stamped = match jobs.is_empty() {
                     true => 0,
-                    false => self.stamp(session, stamp, values, &jobs).await?,
+                    false => self.write_lease(session, stamp, values, &jobs).await?,
                 };
                 match stamped {
                     0 => Vec::new(),
@@ -242,7 +254,7 @@ impl<H: Host> Lease<H> {
         match commit(shared.pool.host(), &mut **session).await {
             Ok(()) => {}
             Err(ClaimError::Ambiguous { error, .. }) => {
-                return Err(ClaimError::of(Doing::Claim, error));
+                return Err(ClaimError::from_db_error(Phase::Claim, error));
             }
             Err(error) => return Err(error),
         }
@@ -259,35 +271,37 @@ impl<H: Host> Lease<H> {
 
     /// Writes the lease into rows that this transaction has locked, all in one statement: all of them or
     /// none, since nobody else can have changed one. Says how many; anything between is an error.
-    async fn stamp(
+    async fn write_lease(
         &self,
         session: &mut Pooled<H>,
-        stamp: &OfIds,
-        values: &Values,
+        stamp: &IdListStatement,
+        values: &Params,
         jobs: &[Job],
     ) -> Result<u64, ClaimError> {
         self.shared.pool.host().name_step("stamp");
         let args = stamp.bind(values, jobs.iter().map(|job| job.id().clone()));
-        let reply = session.exec(&stamp.sql(jobs.len()), &args).await;
+        let reply = session.execute(&stamp.sql(jobs.len()), &args).await;
         let affected = reply.map_err(ClaimError::Database)?.affected;
         let rows = jobs.len() as u64;
         if affected == 0 || affected == rows {
             return Ok(affected);
         }
         let message = format!("a lease was written into {affected} of {rows} locked rows");
-        Err(ClaimError::Contents(message.into()))
+        Err(ClaimError::InvalidData(message.into()))
     }
 
     /// The guard and the choice of the rows, in a transaction; `None`: the queue is not free.
-    async fn take_inside(
+    async fn select_rows(
         &self,
         session: &mut Pooled<H>,
-        values: &Values,
-    ) -> Result<Option<Reply>, DbError> {
+        values: &Params,
+    ) -> Result<Option<QueryResult>, DbError> {
         let shared = &self.shared;
         if let Some(guard) = &shared.statements.guard {
-            let reply = shared.exec(session, "guard", &guard.take, values).await?;
-            if !says_yes(&reply) {
+            let reply = shared
+                .exec(session, "guard", &guard.acquire, values)
+                .await?;
+            if !is_true(&reply) {
                 return Ok(None);
             }
         }
@@ -304,8 +318,8 @@ impl<H: Host> Lease<H> {
     /// Stops claiming and extending. Deliveries can still be settled while their leases last.
     pub fn close(&self) {
         self.shared.closed.with(|closed| *closed = true);
-        if let Some(keeper) = &self.keeper {
-            keeper.abort();
+        if let Some(heartbeat) = &self.heartbeat {
+            heartbeat.abort();
         }
     }
 }
@@ -330,7 +344,7 @@ pub struct LeaseDelivery<H: Host> {
     job: Job,
     slot: SlotKey,
     /// Not settled yet, as far as is known.
-    open: bool,
+    unsettled: bool,
 }
 
 impl<H: Host> LeaseDelivery<H> {
@@ -341,7 +355,7 @@ impl<H: Host> LeaseDelivery<H> {
 
     /// Whether the keeper found the lease lost. The handler may then stop early.
     pub fn is_lost(&self) -> bool {
-        self.open && self.shared.slots.is_lost(self.slot)
+        self.unsettled && self.shared.slots.is_lost(self.slot)
     }
 
     /// The work is done. See [`settle`](Self::settle).
@@ -370,24 +384,24 @@ impl<H: Host> LeaseDelivery<H> {
     /// known; the delivery is over. After any other error the delivery is held as before: settle
     /// again, or drop it.
     pub async fn settle(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
-        if !self.open {
+        if !self.unsettled {
             return Err(ClaimError::LeaseLost);
         }
         let shared = Arc::clone(&self.shared);
         let lost = |_| ClaimError::LeaseLost;
         let settling = shared.slots.begin_settle(self.slot).await.map_err(lost)?;
         let first = self.send_pooled(&settling, settlement).await;
-        let answer = match (first, shared.options.token) {
-            (Err(ClaimError::Ambiguous { doing, error }), TokenRule::Fenced) => {
+        let result = match (first, shared.options.token) {
+            (Err(ClaimError::Ambiguous { phase, error }), TokenRule::Fenced) => {
                 match self.send_pooled(&settling, settlement).await {
-                    Ok(hit @ 1..) => Ok(hit),
+                    Ok(affected @ 1..) => Ok(affected),
                     // No row: perhaps the first one was it.
-                    Ok(0) | Err(_) => Err(ClaimError::Ambiguous { doing, error }),
+                    Ok(0) | Err(_) => Err(ClaimError::Ambiguous { phase, error }),
                 }
             }
             (first, _) => first,
         };
-        self.conclude(settling, settlement, answer)
+        self.finish_settlement(settling, settlement, result)
     }
 
     /// Settles the delivery inside a transaction that the caller has open in `session`, so that
@@ -405,14 +419,14 @@ impl<H: Host> LeaseDelivery<H> {
         session: &mut S,
         settlement: Settlement,
     ) -> Result<(), ClaimError> {
-        if !self.open {
+        if !self.unsettled {
             return Err(ClaimError::LeaseLost);
         }
         let shared = Arc::clone(&self.shared);
         let lost = |_| ClaimError::LeaseLost;
-        let settling = shared.slots.settle_ahead(self.slot).map_err(lost)?;
-        let answer = self.send(session, &settling, settlement).await;
-        self.conclude(settling, settlement, answer)
+        let settling = shared.slots.begin_settle_nowait(self.slot).map_err(lost)?;
+        let result = self.send(session, &settling, settlement).await;
+        self.finish_settlement(settling, settlement, result)
     }
 
     /// Proves inside a transaction that the caller has open in `session` that the lease is held, and
@@ -422,15 +436,15 @@ impl<H: Host> LeaseDelivery<H> {
     ///
     /// # Errors
     /// [`ClaimError::LeaseLost`]; or what the database answered.
-    pub async fn prove_in<S: Session>(&mut self, session: &mut S) -> Result<(), ClaimError> {
+    pub async fn verify_in<S: Session>(&mut self, session: &mut S) -> Result<(), ClaimError> {
         let shared = Arc::clone(&self.shared);
         let lost = |_| ClaimError::LeaseLost;
-        let settling = shared.slots.settle_ahead(self.slot).map_err(lost)?;
+        let settling = shared.slots.begin_settle_nowait(self.slot).map_err(lost)?;
         let values = self.values(&settling, Settlement::Ack);
-        let statement = &shared.statements.prove;
+        let statement = &shared.statements.verify;
         shared.pool.host().name_step("prove");
         match session
-            .exec(&statement.text(&values), &statement.bind(&values))
+            .execute(&statement.text(&values), &statement.bind(&values))
             .await
         {
             Ok(reply) if reply.rows.is_empty() => {
@@ -438,7 +452,7 @@ impl<H: Host> LeaseDelivery<H> {
                 Err(ClaimError::LeaseLost)
             }
             Ok(_) => Ok(()),
-            Err(error) => Err(ClaimError::of(Doing::Settle, error)),
+            Err(error) => Err(ClaimError::from_db_error(Phase::Settle, error)),
         }
     }
 
@@ -453,12 +467,12 @@ impl<H: Host> LeaseDelivery<H> {
         let mut session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
         let values = self.values(settling, settlement);
         let host = shared.pool.host();
-        let answer =
+        let result =
             send_settlement(host, &mut *session, statements, &values, settlement, false).await;
-        if !matches!(&answer, Err(error) if error.is_lost()) {
+        if !matches!(&result, Err(error) if error.is_connection_lost()) {
             session.put_back();
         }
-        Ok(answer?.unwrap_or(1))
+        Ok(result?.unwrap_or(1))
     }
 
     /// Sends a settlement in the caller's transaction; how many rows it hit.
@@ -474,46 +488,46 @@ impl<H: Host> LeaseDelivery<H> {
         let host = shared.pool.host();
         match run_settlement(host, session, statements, &values, settlement).await {
             Ok(rows) => Ok(rows.unwrap_or(1)),
-            Err(error) => Err(ClaimError::of(Doing::Settle, error)),
+            Err(error) => Err(ClaimError::from_db_error(Phase::Settle, error)),
         }
     }
 
     /// The values of a settlement.
-    fn values(&self, settling: &Settling<'_>, settlement: Settlement) -> Values {
+    fn values(&self, settling: &Settling<'_>, settlement: Settlement) -> Params {
         let shared = &self.shared;
         let mut values = shared.values(shared.pool.host().now_micros());
         values.id = Some(settling.id.clone());
         values.token = Some(settling.token);
-        values.retry(settlement);
+        values.set_retry_delay(settlement);
         values
     }
 
     /// What the answer to a settlement means for the delivery.
-    fn conclude(
+    fn finish_settlement(
         &mut self,
         settling: Settling<'_>,
         settlement: Settlement,
-        answer: Result<u64, ClaimError>,
+        result: Result<u64, ClaimError>,
     ) -> Result<(), ClaimError> {
-        let note = |name| {
+        let emit = |name| {
             let kind = Value::from(settlement.name());
             let values = [self.job.id().clone(), kind];
-            self.shared.pool.host().note(name, &values);
+            self.shared.pool.host().emit(name, &values);
         };
-        match answer {
+        match result {
             Ok(0) => {
-                note("lost");
+                emit("lost");
                 settling.lost();
                 return Err(ClaimError::LeaseLost);
             }
-            Ok(_) => note("settled"),
-            Err(ClaimError::Ambiguous { .. }) => note("left"),
+            Ok(_) => emit("settled"),
+            Err(ClaimError::Ambiguous { .. }) => emit("left"),
             Err(error) => return Err(error),
         }
         settling.done();
-        self.open = false;
-        match answer {
-            Ok(rows @ 2..) => Err(ClaimError::hit(rows)),
+        self.unsettled = false;
+        match result {
+            Ok(rows @ 2..) => Err(ClaimError::unexpected_row_count(rows)),
             Ok(_) => Ok(()),
             Err(error) => Err(error),
         }
@@ -521,16 +535,16 @@ impl<H: Host> LeaseDelivery<H> {
 
     /// Leaves the delivery without giving it back: the row stays leased until the lease ends.
     pub fn forget(mut self) {
-        self.open = false;
+        self.unsettled = false;
         let values = [self.job.id().clone(), Value::from("forget")];
-        self.shared.pool.host().note("left", &values);
+        self.shared.pool.host().emit("left", &values);
         self.shared.slots.free(self.slot);
     }
 }
 
 impl<H: Host> Drop for LeaseDelivery<H> {
     fn drop(&mut self) {
-        if !self.open {
+        if !self.unsettled {
             return;
         }
         if self.shared.slots.is_lost(self.slot) {
@@ -538,7 +552,7 @@ impl<H: Host> Drop for LeaseDelivery<H> {
         }
         let (shared, slot) = (Arc::clone(&self.shared), self.slot);
         let host = shared.pool.host().clone();
-        host.note("left", &[self.job.id().clone(), Value::from("release")]);
+        host.emit("left", &[self.job.id().clone(), Value::from("release")]);
         host.spawn(release(shared, slot));
     }
 }
@@ -564,7 +578,7 @@ async fn release<H: Host>(shared: Arc<Shared<H>>, slot: SlotKey) {
         values.token = Some(settling.token);
         shared.pool.host().name_step("release");
         let reply = session
-            .exec(&statement.text(&values), &statement.bind(&values))
+            .execute(&statement.text(&values), &statement.bind(&values))
             .await;
         if !matches!(reply, Err(error) if error.class == ErrorClass::ConnectionLost) {
             session.put_back();

@@ -30,18 +30,18 @@ mod version;
 mod worker;
 
 pub use advisory::{Advisory, AdvisoryDelivery, AdvisoryOptions};
-pub use error::{ClaimError, Doing, Next};
-pub use keys::{KeyHold, KeyTable};
+pub use error::{ClaimError, Phase, Recovery};
+pub use keys::{KeyGuard, KeyTable};
 pub use lease::{Lease, LeaseDelivery, LeaseOptions};
 pub use mutation::Mutation;
 pub use pool::{Pool, Pooled};
-pub use row_lock::{RowLock, RowLockBatch, RowLockOptions, Transaction};
+pub use row_lock::{ClaimIsolation, RowLock, RowLockBatch, RowLockOptions};
 pub use settle::{Job, Settlement};
 pub use statements::FifoGuard;
-pub use table::{DeclarationError, Form, InstantType, Table};
-pub use token::{Clock, LeaseLength, Token, TokenRule};
+pub use table::{ClaimStrategy, DeclarationError, Table, TimestampType};
+pub use token::{Clock, LeaseDuration, Token, TokenRule};
 pub use version::{Version, check_server};
-pub use worker::{Handler, Round, advisory_round, lease_round, row_lock_round};
+pub use worker::{Handler, RoundStats, advisory_round, lease_round, row_lock_round};
 
 use std::sync::Arc;
 

@@ -63,7 +63,7 @@ impl<H: Host> Pool<H> {
 
     /// How many connections wait for their next user: all that were opened, if none is in use and
     /// none was closed.
-    pub fn idle(&self) -> usize {
+    pub fn idle_count(&self) -> usize {
         self.inner.idle.with(|idle| idle.len())
     }
 

@@ -9,22 +9,22 @@
 
 use std::sync::Arc;
 
-use super::advisory::says_yes;
-use super::error::{ClaimError, Doing};
+use super::advisory::is_true;
+use super::error::{ClaimError, Phase};
 use super::mutation::Mutation;
 use super::pool::{Pool, Pooled};
 use super::queue_key;
 use super::settle::{Job, Settlement, run_settlement};
-use super::statements::{FifoGuard, RowLockStatements, Rules};
-use super::table::{DeclarationError, Form, Table};
-use super::text::{Statement, Values};
+use super::statements::{FifoGuard, RowLockStatements, SqlOptions};
+use super::table::{ClaimStrategy, DeclarationError, Table};
+use super::text::{Params, Statement};
 use super::token::Clock;
 use crate::retry::Begin;
-use rowlock_model::{Dialect, Host, Isolation, Reply, Session, Value};
+use rowlock_model::{Dialect, Host, Isolation, QueryResult, Session, Value};
 
 /// How the transaction of a claim begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Transaction {
+pub enum ClaimIsolation {
     /// At READ COMMITTED, whatever the default of the database is. At the higher levels a claim
     /// fails with a serialization error when a row was settled after its snapshot, `SKIP LOCKED`
     /// or not, and at SERIALIZABLE a finished handler may find its commit refused.
@@ -40,7 +40,7 @@ pub enum Transaction {
 #[derive(Clone, Debug, Default)]
 pub struct RowLockOptions {
     /// How the transaction begins.
-    pub transaction: Transaction,
+    pub transaction: ClaimIsolation,
     /// Whose clock says what is due and what is done.
     pub clock: Clock,
     /// The group to claim from, for tables with a group column.
@@ -75,32 +75,36 @@ const SAVEPOINT: &str = "SAVEPOINT claimed";
 const ROLLBACK_TO: &str = "ROLLBACK TO SAVEPOINT claimed";
 
 impl<H: Host> Shared<H> {
-    fn values(&self) -> Values {
-        Values {
-            instants: self.table.instants_on(self.dialect),
+    fn values(&self) -> Params {
+        Params {
+            timestamp_type: self.table.timestamp_type_on(self.dialect),
             now_micros: self.pool.host().now_micros(),
             group: self.options.group.clone(),
-            dead_group: self.table.dead_group().cloned().map(Value::Text),
+            dead_group: self
+                .table
+                .dead_letter_group_name()
+                .cloned()
+                .map(Value::Text),
             queue_key: Some(queue_key(&self.table, self.options.group.as_ref())),
-            ..Values::default()
+            ..Params::default()
         }
     }
 }
 
 /// How a transaction begins.
 fn begin(dialect: Dialect, options: &RowLockOptions) -> Result<Begin, DeclarationError> {
-    let refused = |why: &str| Err(DeclarationError::Refused(why.into()));
+    let reject = |reason: &str| Err(DeclarationError::Invalid(reason.into()));
     match options.transaction {
         // On MySQL and MariaDB locking reads are the same at both levels.
-        Transaction::At(Isolation::ReadUncommitted) if dialect == Dialect::Postgres => refused(
-            "the row-lock form is refused at READ UNCOMMITTED, which postgres does not have",
-        ),
-        Transaction::ReadCommitted | Transaction::At(Isolation::ReadCommitted) => {
+        ClaimIsolation::At(Isolation::ReadUncommitted) if dialect == Dialect::Postgres => {
+            reject("the row-lock form is refused at READ UNCOMMITTED, which postgres does not have")
+        }
+        ClaimIsolation::ReadCommitted | ClaimIsolation::At(Isolation::ReadCommitted) => {
             Ok(Begin::new(dialect, Some(Isolation::ReadCommitted)))
         }
-        _ if options.fifo.is_some() => refused("a FIFO queue is claimed at READ COMMITTED"),
-        Transaction::At(level) => Ok(Begin::new(dialect, Some(level))),
-        Transaction::DatabaseDefault => Ok(Begin::new(dialect, None)),
+        _ if options.fifo.is_some() => reject("a FIFO queue is claimed at READ COMMITTED"),
+        ClaimIsolation::At(level) => Ok(Begin::new(dialect, Some(level))),
+        ClaimIsolation::DatabaseDefault => Ok(Begin::new(dialect, None)),
     }
 }
 
@@ -115,11 +119,11 @@ impl<H: Host> RowLock<H> {
         table: Table,
         options: RowLockOptions,
     ) -> Result<RowLock<H>, ClaimError> {
-        let rules = Rules {
+        let rules = SqlOptions {
             clock: options.clock,
             fifo: options.fifo,
             mutation: options.mutation,
-            ..Rules::of(Form::RowLock)
+            ..SqlOptions::new(ClaimStrategy::RowLock)
         };
         Ok(RowLock {
             shared: Arc::new(Shared {
@@ -140,12 +144,12 @@ impl<H: Host> RowLock<H> {
     pub async fn claim(&self, limit: u32) -> Result<Option<RowLockBatch<H>>, ClaimError> {
         let shared = &self.shared;
         if shared.options.undo_unless_acked && limit > 1 {
-            return Err(ClaimError::Declaration(DeclarationError::Refused(
+            return Err(ClaimError::Declaration(DeclarationError::Invalid(
                 "undo_unless_acked claims one row at a time".into(),
             )));
         }
         let session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
-        let mut open = Open {
+        let mut open = OpenTransaction {
             session,
             release: None,
         };
@@ -156,8 +160,8 @@ impl<H: Host> RowLock<H> {
                 open: Some(open),
                 settled: vec![None; jobs.len()],
                 jobs,
-                written: false,
-                told: false,
+                has_writes: false,
+                events_emitted: false,
             })),
             Ok(_) => {
                 open.roll_back().await;
@@ -170,7 +174,11 @@ impl<H: Host> RowLock<H> {
         }
     }
 
-    async fn lock_rows(&self, open: &mut Open<H>, limit: u32) -> Result<Vec<Job>, ClaimError> {
+    async fn lock_rows(
+        &self,
+        open: &mut OpenTransaction<H>,
+        limit: u32,
+    ) -> Result<Vec<Job>, ClaimError> {
         let shared = &self.shared;
         shared.pool.host().name_step("begin");
         let begun = shared.begin.send(&mut *open.session).await;
@@ -183,16 +191,16 @@ impl<H: Host> RowLock<H> {
                 .release
                 .clone()
                 .map(|release| (release, values.clone()));
-            let take = &guard.take;
+            let take = &guard.acquire;
             let reply = open
                 .exec(
-                    Doing::Claim,
+                    Phase::Claim,
                     "guard",
                     &take.text(&values),
                     &take.bind(&values),
                 )
                 .await?;
-            if !says_yes(&reply) {
+            if !is_true(&reply) {
                 open.release = None;
                 return Ok(Vec::new());
             }
@@ -200,21 +208,21 @@ impl<H: Host> RowLock<H> {
         let claim = &shared.statements.claim;
         let reply = open
             .exec(
-                Doing::Claim,
+                Phase::Claim,
                 "claim",
                 &claim.text(&values),
                 &claim.bind(&values),
             )
             .await?;
-        let jobs = Job::read(&reply, &shared.table, None)?;
+        let jobs = Job::from_result(&reply, &shared.table, None)?;
         for job in &jobs {
             let attempt = job.attempt().map_or(Value::Null, Value::Int);
             let now = values.now_micros.into();
             let values = [job.id().clone(), attempt, Value::Null, now];
-            shared.pool.host().note("claimed", &values);
+            shared.pool.host().emit("claimed", &values);
         }
         if shared.options.undo_unless_acked && !jobs.is_empty() {
-            open.exec(Doing::Claim, "savepoint", SAVEPOINT, &[]).await?;
+            open.exec(Phase::Claim, "savepoint", SAVEPOINT, &[]).await?;
         }
         Ok(jobs)
     }
@@ -229,41 +237,41 @@ impl<H: Host> std::fmt::Debug for RowLock<H> {
 }
 
 /// A connection with an open transaction. Dropping it closes the connection, and so rolls back.
-struct Open<H: Host> {
+struct OpenTransaction<H: Host> {
     session: Pooled<H>,
     /// What gives the guard of a FIFO queue back after the transaction, where its end does not.
-    release: Option<(Statement, Values)>,
+    release: Option<(Statement, Params)>,
 }
 
-impl<H: Host> Open<H> {
+impl<H: Host> OpenTransaction<H> {
     /// Sends a statement under the name of a step.
     async fn exec(
         &mut self,
-        doing: Doing,
+        phase: Phase,
         step: &str,
         sql: &str,
         args: &[Value],
-    ) -> Result<Reply, ClaimError> {
+    ) -> Result<QueryResult, ClaimError> {
         self.session.host().name_step(step);
-        let result = self.session.exec(sql, args).await;
-        result.map_err(|error| match doing {
+        let result = self.session.execute(sql, args).await;
+        result.map_err(|error| match phase {
             // Nothing is stored before the commit: a lost connection rolls back.
-            Doing::Claim | Doing::Settle => ClaimError::Database(error),
-            Doing::Commit => ClaimError::of(doing, error),
+            Phase::Claim | Phase::Settle => ClaimError::Database(error),
+            Phase::Commit => ClaimError::from_db_error(phase, error),
         })
     }
 
     /// Rolls back; if that fails the connection is closed, which does the same.
     async fn roll_back(mut self) {
         self.session.host().name_step("rollback");
-        if self.session.exec("ROLLBACK", &[]).await.is_ok() {
+        if self.session.execute("ROLLBACK", &[]).await.is_ok() {
             self.put_back().await;
         }
     }
 
     /// Rolls back unless the connection is gone.
     async fn roll_back_after(self, error: &ClaimError) {
-        if !error.is_lost() {
+        if !error.is_connection_lost() {
             self.roll_back().await;
         }
     }
@@ -275,9 +283,9 @@ impl<H: Host> Open<H> {
             self.session.host().name_step("unguard");
             let reply = self
                 .session
-                .exec(&release.text(&values), &release.bind(&values))
+                .execute(&release.text(&values), &release.bind(&values))
                 .await;
-            if !reply.is_ok_and(|reply| says_yes(&reply)) {
+            if !reply.is_ok_and(|reply| is_true(&reply)) {
                 return;
             }
         }
@@ -291,14 +299,14 @@ impl<H: Host> Open<H> {
 pub struct RowLockBatch<H: Host> {
     shared: Arc<Shared<H>>,
     /// Empty once the transaction has ended.
-    open: Option<Open<H>>,
+    open: Option<OpenTransaction<H>>,
     jobs: Vec<Job>,
     /// What each job was settled as.
     settled: Vec<Option<Settlement>>,
     /// Something was written that only a commit stores.
-    written: bool,
+    has_writes: bool,
     /// The host was told what became of the jobs.
-    told: bool,
+    events_emitted: bool,
 }
 
 impl<H: Host> RowLockBatch<H> {
@@ -312,7 +320,7 @@ impl<H: Host> RowLockBatch<H> {
     ///
     /// `None` after an error has ended the transaction.
     pub fn session(&mut self) -> Option<&mut H::Session> {
-        self.written = true;
+        self.has_writes = true;
         self.open.as_mut().map(|open| &mut *open.session)
     }
 
@@ -341,18 +349,18 @@ impl<H: Host> RowLockBatch<H> {
         let undo = shared.options.undo_unless_acked && settlement != Settlement::Ack;
         let mut values = shared.values();
         values.id = Some(job.id().clone());
-        values.retry(settlement);
+        values.set_retry_delay(settlement);
         // While the statement runs the connection belongs to this future: cancelled, it is closed.
         let result = async {
             if undo {
-                open.exec(Doing::Settle, "undo", ROLLBACK_TO, &[]).await?;
+                open.exec(Phase::Settle, "undo", ROLLBACK_TO, &[]).await?;
             }
             let host = shared.pool.host();
             let session = &mut *open.session;
             match run_settlement(host, session, statements, &values, settlement).await {
                 Ok(None) => Ok(false),
                 Ok(Some(1)) => Ok(true),
-                Ok(Some(rows)) => Err(ClaimError::hit(rows)),
+                Ok(Some(rows)) => Err(ClaimError::unexpected_row_count(rows)),
                 // Nothing is stored before the commit: a lost connection rolls back.
                 Err(error) => Err(ClaimError::Database(error)),
             }
@@ -362,7 +370,7 @@ impl<H: Host> RowLockBatch<H> {
             Ok(wrote) => {
                 self.open = Some(open);
                 self.settled[index] = Some(settlement);
-                self.written |= wrote;
+                self.has_writes |= wrote;
                 Ok(())
             }
             Err(error) => {
@@ -381,19 +389,19 @@ impl<H: Host> RowLockBatch<H> {
     /// was stored.
     pub async fn commit(mut self) -> Result<(), ClaimError> {
         let mut open = self.open.take().ok_or(ClaimError::RolledBack)?;
-        if !self.written {
+        if !self.has_writes {
             open.roll_back().await;
-            self.tell_settled();
+            self.emit_settled();
             return Ok(());
         }
-        match open.exec(Doing::Commit, "commit", "COMMIT", &[]).await {
+        match open.exec(Phase::Commit, "commit", "COMMIT", &[]).await {
             Ok(reply) => {
                 open.put_back().await;
                 // A server answers the COMMIT of a failed transaction with ROLLBACK, and calls
                 // that a success.
                 let ignore = self.shared.options.mutation == Some(Mutation::IgnoreCommitTag);
                 if &*reply.tag == "COMMIT" || ignore {
-                    self.tell_settled();
+                    self.emit_settled();
                     Ok(())
                 } else {
                     Err(ClaimError::RolledBack)
@@ -407,14 +415,14 @@ impl<H: Host> RowLockBatch<H> {
     }
 
     /// Tells the host what was settled; see [`Host::note`].
-    fn tell_settled(&mut self) {
+    fn emit_settled(&mut self) {
         for (job, settled) in self.jobs.iter().zip(&self.settled) {
             if let Some(settlement) = settled {
                 let values = [job.id().clone(), settlement.name().into()];
-                self.shared.pool.host().note("settled", &values);
+                self.shared.pool.host().emit("settled", &values);
             }
         }
-        self.told = true;
+        self.events_emitted = true;
     }
 
     /// Settles the only job of the batch, or all of them alike, and commits.
@@ -431,7 +439,7 @@ impl<H: Host> RowLockBatch<H> {
     }
 
     /// Rolls back: every job is free again, as it was before.
-    pub async fn give_back(mut self) {
+    pub async fn release(mut self) {
         if let Some(open) = self.open.take() {
             open.roll_back().await;
         }
@@ -440,12 +448,12 @@ impl<H: Host> RowLockBatch<H> {
 
 impl<H: Host> Drop for RowLockBatch<H> {
     fn drop(&mut self) {
-        if self.told {
+        if self.events_emitted {
             return;
         }
         for job in &self.jobs {
             let values = [job.id().clone(), "rollback".into()];
-            self.shared.pool.host().note("left", &values);
+            self.shared.pool.host().emit("left", &values);
         }
     }
 }

@@ -4,11 +4,11 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::error::{ClaimError, Doing};
+use super::error::{ClaimError, Phase};
 use super::table::Table;
-use super::text::{Statement, Values};
+use super::text::{Params, Statement};
 use crate::retry::Begin;
-use rowlock_model::{Column, DbError, ErrorClass, Host, Reply, Row, Session, Value};
+use rowlock_model::{Column, DbError, ErrorClass, Host, QueryResult, Row, Session, Value};
 
 /// What becomes of a claimed row.
 ///
@@ -74,20 +74,20 @@ impl Job {
     }
 
     /// The jobs in a reply, in its order.
-    pub(super) fn read(
-        reply: &Reply,
+    pub(super) fn from_result(
+        reply: &QueryResult,
         table: &Table,
         fence: Option<&Arc<str>>,
     ) -> Result<Vec<Job>, ClaimError> {
         let index = |name: &str| reply.columns.iter().position(|c| &*c.name == name);
-        let missing = |name: &str| ClaimError::Contents(format!("no column `{name}`").into());
+        let missing = |name: &str| ClaimError::InvalidData(format!("no column `{name}`").into());
         let id = index(&table.id).ok_or_else(|| missing(&table.id))?;
         let number = |row: &Row, column: Option<&Arc<str>>| {
             let Some(name) = column else { return Ok(None) };
             let value = index(name).and_then(|i| row.get(i));
             match value.ok_or_else(|| missing(name))?.as_int() {
                 Some(number) => Ok(Some(number)),
-                None => Err(ClaimError::Contents(
+                None => Err(ClaimError::InvalidData(
                     format!("column `{name}` has a value that is no integer").into(),
                 )),
             }
@@ -106,10 +106,10 @@ impl Job {
 }
 
 /// Puts jobs in claim order as SQLite has it, whose `UPDATE .. RETURNING` answers in any order.
-pub(super) fn in_claim_order(mut jobs: Vec<Job>, table: &Table) -> Vec<Job> {
+pub(super) fn sort_in_claim_order(mut jobs: Vec<Job>, table: &Table) -> Vec<Job> {
     let null = Value::Null;
     jobs.sort_by(|a, b| {
-        let columns = table.order();
+        let columns = table.order_columns();
         let value = |job: &'_ Job, column: &str| job.get(column).unwrap_or(&null).clone();
         let orders = columns.map(|c| sqlite_order(&value(a, c), &value(b, c)));
         orders.fold(Ordering::Equal, Ordering::then)
@@ -142,14 +142,14 @@ pub(super) async fn run_settlement<H: Host, S: Session>(
     host: &H,
     session: &mut S,
     statements: &[Statement],
-    values: &Values,
+    values: &Params,
     settlement: Settlement,
 ) -> Result<Option<u64>, DbError> {
     let mut rows = None;
     for statement in statements {
         host.name_step(settlement.name());
         let reply = session
-            .exec(&statement.text(values), &statement.bind(values))
+            .execute(&statement.text(values), &statement.bind(values))
             .await?;
         rows = Some(reply.affected);
     }
@@ -166,14 +166,14 @@ pub(super) async fn send_settlement<H: Host, S: Session>(
     host: &H,
     session: &mut S,
     statements: &[Statement],
-    values: &Values,
+    values: &Params,
     settlement: Settlement,
     in_transaction: bool,
 ) -> Result<Option<u64>, ClaimError> {
     let mut open = in_transaction;
     if open && settlement != Settlement::Ack {
         host.name_step("undo");
-        let undone = session.exec("ROLLBACK", &[]).await;
+        let undone = session.execute("ROLLBACK", &[]).await;
         undone.map_err(ClaimError::Database)?;
         open = false;
     }
@@ -185,7 +185,7 @@ pub(super) async fn send_settlement<H: Host, S: Session>(
     }
     let result = run_settlement(host, session, statements, values, settlement).await;
     if !open {
-        return result.map_err(|error| ClaimError::of(Doing::Settle, error));
+        return result.map_err(|error| ClaimError::from_db_error(Phase::Settle, error));
     }
     match result {
         Ok(rows @ (None | Some(1))) => {
@@ -194,7 +194,7 @@ pub(super) async fn send_settlement<H: Host, S: Session>(
         }
         Ok(rows) => {
             host.name_step("rollback");
-            let undone = session.exec("ROLLBACK", &[]).await;
+            let undone = session.execute("ROLLBACK", &[]).await;
             undone.map_err(ClaimError::Database)?;
             Ok(rows)
         }
@@ -202,7 +202,7 @@ pub(super) async fn send_settlement<H: Host, S: Session>(
             if error.class != ErrorClass::ConnectionLost {
                 host.name_step("rollback");
                 // If that fails as well, the caller closes the connection.
-                let _ = session.exec("ROLLBACK", &[]).await;
+                let _ = session.execute("ROLLBACK", &[]).await;
             }
             Err(ClaimError::Database(error))
         }
@@ -215,16 +215,16 @@ pub(super) async fn commit<H: Host, S: Session>(
     session: &mut S,
 ) -> Result<(), ClaimError> {
     host.name_step("commit");
-    match session.exec("COMMIT", &[]).await {
+    match session.execute("COMMIT", &[]).await {
         Ok(reply) if &*reply.tag == "ROLLBACK" => Err(ClaimError::RolledBack),
         Ok(_) => Ok(()),
         Err(error) => {
             let lost = error.class == ErrorClass::ConnectionLost;
             if !lost {
                 host.name_step("rollback");
-                let _ = session.exec("ROLLBACK", &[]).await;
+                let _ = session.execute("ROLLBACK", &[]).await;
             }
-            Err(ClaimError::of(Doing::Commit, error))
+            Err(ClaimError::from_db_error(Phase::Commit, error))
         }
     }
 }

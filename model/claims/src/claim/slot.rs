@@ -25,7 +25,7 @@ pub(super) struct SlotKey(usize);
 
 /// What is going on with a held delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum SlotState {
     /// The lease is ours, as far as we know.
     Held(Token),
     /// A statement that extends it is on its way.
@@ -44,7 +44,7 @@ enum State {
 #[derive(Debug)]
 struct Slot {
     id: Value,
-    state: State,
+    state: SlotState,
 }
 
 /// The slots of one queue.
@@ -64,7 +64,7 @@ impl Slots {
     pub(super) fn insert(&self, id: Value, token: Token) -> SlotKey {
         let slot = Some(Slot {
             id,
-            state: State::Held(token),
+            state: SlotState::Held(token),
         });
         self.slots
             .with(|slots| match slots.iter().position(Option::is_none) {
@@ -80,10 +80,10 @@ impl Slots {
     }
 
     /// The slots that a round of the keeper goes through.
-    pub(super) fn held(&self) -> Vec<SlotKey> {
+    pub(super) fn held_keys(&self) -> Vec<SlotKey> {
         self.slots.with(|slots| {
             let held = |slot: &Option<Slot>| {
-                matches!(slot, Some(slot) if matches!(slot.state, State::Held(_)))
+                matches!(slot, Some(slot) if matches!(slot.state, SlotState::Held(_)))
             };
             let keys = slots.iter().enumerate().filter(|(_, slot)| held(slot));
             keys.map(|(index, _)| SlotKey(index)).collect()
@@ -93,18 +93,18 @@ impl Slots {
     /// Whether the lease of a slot is known to be lost.
     pub(super) fn is_lost(&self, key: SlotKey) -> bool {
         self.slots
-            .with(|slots| !matches!(get(slots, key), Some(slot) if slot.state != State::Lost))
+            .with(|slots| !matches!(get(slots, key), Some(slot) if slot.state != SlotState::Lost))
     }
 
     /// Begins to extend a slot; `None` if it is not held (any more).
     pub(super) fn begin_extend(&self, key: SlotKey, expiry_micros: i64) -> Option<Extension<'_>> {
         self.slots.with(|slots| {
             let slot = get(slots, key)?;
-            let State::Held(held) = slot.state else {
+            let SlotState::Held(held) = slot.state else {
                 return None;
             };
             let next = held.extended(expiry_micros);
-            slot.state = State::Extending { held, next };
+            slot.state = SlotState::Extending { held, next };
             Some(Extension {
                 slots: self,
                 key,
@@ -131,24 +131,24 @@ impl Slots {
     ///
     /// Under [`super::TokenRule::Expiry`] the token may then be outdated, and the settlement finds
     /// the lease lost although nobody took it; a fenced token does not change.
-    pub(super) fn settle_ahead(&self, key: SlotKey) -> Result<Settling<'_>, Lost> {
+    pub(super) fn begin_settle_nowait(&self, key: SlotKey) -> Result<Settling<'_>, Lost> {
         self.try_settle(key, true).unwrap_or(Err(Lost))
     }
 
     /// `None`: an extension is on its way.
-    fn try_settle(&self, key: SlotKey, ahead: bool) -> Option<Result<Settling<'_>, Lost>> {
+    fn try_settle(&self, key: SlotKey, nowait: bool) -> Option<Result<Settling<'_>, Lost>> {
         self.slots.with(|slots| {
             let Some(slot) = get(slots, key) else {
                 return Some(Err(Lost));
             };
             let token = match slot.state {
-                State::Held(token) => token,
-                State::Extending { held, .. } if ahead => held,
-                State::Extending { .. } => return None,
+                SlotState::Held(token) => token,
+                SlotState::Extending { held, .. } if nowait => held,
+                SlotState::Extending { .. } => return None,
                 // Settling twice at once is excluded by `&mut Delivery`.
-                State::Settling(_) | State::Lost => return Some(Err(Lost)),
+                SlotState::Settling(_) | SlotState::Lost => return Some(Err(Lost)),
             };
-            slot.state = State::Settling(token);
+            slot.state = SlotState::Settling(token);
             Some(Ok(Settling {
                 slots: self,
                 key,
@@ -168,7 +168,7 @@ impl Slots {
     }
 
     /// Changes the state of a slot if it is still `from`.
-    fn change(&self, key: SlotKey, from: State, to: State) {
+    fn transition(&self, key: SlotKey, from: SlotState, to: SlotState) {
         self.slots.with(|slots| {
             if let Some(slot) = get(slots, key)
                 && slot.state == from
@@ -196,18 +196,18 @@ pub(super) struct Extension<'a> {
 impl Extension<'_> {
     /// The statement hit the row.
     pub(super) fn succeeded(self) {
-        self.end(State::Held(self.next));
+        self.end(SlotState::Held(self.next));
     }
 
     /// The statement hit no row.
     pub(super) fn lost(self) {
-        self.end(State::Lost);
+        self.end(SlotState::Lost);
     }
 
-    fn end(&self, to: State) {
+    fn end(&self, to: SlotState) {
         let (held, next) = (self.held, self.next);
         self.slots
-            .change(self.key, State::Extending { held, next }, to);
+            .transition(self.key, SlotState::Extending { held, next }, to);
         self.slots.extended.notify_all();
     }
 }
@@ -215,7 +215,7 @@ impl Extension<'_> {
 impl Drop for Extension<'_> {
     fn drop(&mut self) {
         // Changes nothing if the end was reported: the state is not `Extending` any more.
-        self.end(State::Held(self.held));
+        self.end(SlotState::Held(self.held));
     }
 }
 
@@ -237,7 +237,7 @@ impl Settling<'_> {
     /// The statement hit no row.
     pub(super) fn lost(self) {
         self.slots
-            .change(self.key, State::Settling(self.token), State::Lost);
+            .transition(self.key, SlotState::Settling(self.token), SlotState::Lost);
     }
 }
 
@@ -245,6 +245,6 @@ impl Drop for Settling<'_> {
     fn drop(&mut self) {
         let token = self.token;
         self.slots
-            .change(self.key, State::Settling(token), State::Held(token));
+            .transition(self.key, SlotState::Settling(token), SlotState::Held(token));
     }
 }

@@ -6,7 +6,7 @@ use rowlock_model::Dialect;
 
 /// The type of the columns that hold instants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum InstantType {
+pub enum TimestampType {
     /// `timestamp with time zone` (PostgreSQL `timestamptz`).
     #[default]
     WithTimeZone,
@@ -17,14 +17,14 @@ pub enum InstantType {
     Microseconds,
 }
 
-impl InstantType {
+impl TimestampType {
     /// The type that is meant where a table does not say: `timestamptz` on PostgreSQL, `DATETIME`
     /// on MySQL and MariaDB, an integer on SQLite.
-    fn usual(dialect: Dialect) -> InstantType {
+    fn default_for(dialect: Dialect) -> TimestampType {
         match dialect {
-            Dialect::Postgres => InstantType::WithTimeZone,
-            Dialect::MySql | Dialect::MariaDb => InstantType::WithoutTimeZone,
-            Dialect::Sqlite => InstantType::Microseconds,
+            Dialect::Postgres => TimestampType::WithTimeZone,
+            Dialect::MySql | Dialect::MariaDb => TimestampType::WithoutTimeZone,
+            Dialect::Sqlite => TimestampType::Microseconds,
         }
     }
 }
@@ -37,7 +37,7 @@ impl InstantType {
 /// | lease | `locked_until` | an instant in the row | time |
 /// | advisory | `advisory_lock` | a lock of a session on a key | the end of the connection |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Form {
+pub enum ClaimStrategy {
     /// [`super::RowLock`].
     RowLock,
     /// [`super::Lease`].
@@ -46,13 +46,13 @@ pub enum Form {
     Advisory,
 }
 
-impl Form {
+impl ClaimStrategy {
     /// Its name in messages.
     pub fn name(self) -> &'static str {
         match self {
-            Form::RowLock => "row lock",
-            Form::Lease => "lease",
-            Form::Advisory => "advisory",
+            ClaimStrategy::RowLock => "row lock",
+            ClaimStrategy::Lease => "lease",
+            ClaimStrategy::Advisory => "advisory",
         }
     }
 }
@@ -91,7 +91,7 @@ pub struct Table {
     pub(super) locked_until: Option<Arc<str>>,
     pub(super) fence: Option<Arc<str>>,
     pub(super) payload: Vec<Arc<str>>,
-    pub(super) instants: Option<InstantType>,
+    pub(super) timestamp_type: Option<TimestampType>,
     pub(super) dead_letter: Option<DeadLetter>,
     pub(super) advisory_lock: Option<Arc<str>>,
 }
@@ -121,7 +121,7 @@ pub enum DeclarationError {
     },
     /// One column was given two roles.
     #[error("the column `{column}` is both {first} and {second}")]
-    TwoRoles {
+    DuplicateRole {
         /// The column.
         column: Arc<str>,
         /// One of its roles.
@@ -139,7 +139,7 @@ pub enum DeclarationError {
     },
     /// The settings contradict each other, or the database has no such thing.
     #[error("{0}")]
-    Refused(Arc<str>),
+    Invalid(Arc<str>),
 }
 
 impl Table {
@@ -157,7 +157,7 @@ impl Table {
             locked_until: None,
             fence: None,
             payload: Vec::new(),
-            instants: None,
+            timestamp_type: None,
             dead_letter: None,
             advisory_lock: None,
         }
@@ -229,8 +229,8 @@ impl Table {
     /// The type of the instants. If not said: `timestamptz` on PostgreSQL, `DATETIME` on MySQL and
     /// MariaDB, [`InstantType::Microseconds`] on SQLite.
     #[must_use]
-    pub fn instants(mut self, instants: InstantType) -> Table {
-        self.instants = Some(instants);
+    pub fn timestamp_type(mut self, instants: TimestampType) -> Table {
+        self.timestamp_type = Some(instants);
         self
     }
 
@@ -244,17 +244,18 @@ impl Table {
     }
 
     /// How the rows of this table are claimed.
-    pub fn form(&self) -> Form {
+    pub fn strategy(&self) -> ClaimStrategy {
         match (&self.advisory_lock, &self.locked_until) {
-            (Some(_), _) => Form::Advisory,
-            (None, Some(_)) => Form::Lease,
-            (None, None) => Form::RowLock,
+            (Some(_), _) => ClaimStrategy::Advisory,
+            (None, Some(_)) => ClaimStrategy::Lease,
+            (None, None) => ClaimStrategy::RowLock,
         }
     }
 
     /// The type of the instants on `dialect`.
-    pub(super) fn instants_on(&self, dialect: Dialect) -> InstantType {
-        self.instants.unwrap_or(InstantType::usual(dialect))
+    pub(super) fn timestamp_type_on(&self, dialect: Dialect) -> TimestampType {
+        self.timestamp_type
+            .unwrap_or(TimestampType::default_for(dialect))
     }
 
     /// The text of the advisory key in pieces.
@@ -266,7 +267,7 @@ impl Table {
             });
         };
         let malformed =
-            |why: &str| DeclarationError::Refused(format!("the advisory key `{key}` {why}").into());
+            |why: &str| DeclarationError::Invalid(format!("the advisory key `{key}` {why}").into());
         let mut parts = Vec::new();
         let mut rest = &**key;
         while let Some(start) = rest.find(['{', '}']) {
@@ -315,27 +316,27 @@ impl Table {
         let tables = [Some(&self.name), self.schema.as_ref(), self.dead_table()];
         let names = tables.into_iter().flatten();
         for name in names.chain(roles.iter().map(|(column, _)| *column)) {
-            identifier(name, dialect)?;
+            validate_identifier(name, dialect)?;
         }
         for (i, (column, first)) in roles.iter().enumerate() {
             if let Some((_, second)) = roles[i + 1..].iter().find(|(other, _)| other == column) {
-                return Err(DeclarationError::TwoRoles {
+                return Err(DeclarationError::DuplicateRole {
                     column: Arc::clone(column),
                     first,
                     second,
                 });
             }
         }
-        self.validate_instants(dialect)?;
+        self.validate_timestamp_type(dialect)?;
         if self.advisory_lock.is_some() {
             if self.locked_until.is_some() {
-                return Err(DeclarationError::Refused(
+                return Err(DeclarationError::Invalid(
                     "a table has leases or an advisory key, not both".into(),
                 ));
             }
             for part in self.key_parts()? {
                 if let KeyPart::Column(column) = part {
-                    identifier(&column, dialect)?;
+                    validate_identifier(&column, dialect)?;
                 }
             }
         }
@@ -349,11 +350,11 @@ impl Table {
     }
 
     /// Whether the database has the type of the instants.
-    fn validate_instants(&self, dialect: Dialect) -> Result<(), DeclarationError> {
-        let why = match (dialect, self.instants_on(dialect)) {
+    fn validate_timestamp_type(&self, dialect: Dialect) -> Result<(), DeclarationError> {
+        let why = match (dialect, self.timestamp_type_on(dialect)) {
             (Dialect::Postgres, _)
-            | (_, InstantType::Microseconds)
-            | (Dialect::MySql | Dialect::MariaDb, InstantType::WithoutTimeZone) => return Ok(()),
+            | (_, TimestampType::Microseconds)
+            | (Dialect::MySql | Dialect::MariaDb, TimestampType::WithoutTimeZone) => return Ok(()),
             (Dialect::MySql | Dialect::MariaDb, _) => {
                 "has no type for instants with a time zone that reads back as written in every \
                  session; use DATETIME holding UTC (WithoutTimeZone), or Microseconds"
@@ -361,7 +362,7 @@ impl Table {
             // Texts of different precision do not compare as instants do.
             (Dialect::Sqlite, _) => "has no type for instants; use Microseconds",
         };
-        Err(DeclarationError::Refused(format!("{dialect} {why}").into()))
+        Err(DeclarationError::Invalid(format!("{dialect} {why}").into()))
     }
 
     /// Every column with its role.
@@ -386,7 +387,7 @@ impl Table {
     }
 
     /// The group of dead letters, where they stay in the table.
-    pub(super) fn dead_group(&self) -> Option<&Arc<str>> {
+    pub(super) fn dead_letter_group_name(&self) -> Option<&Arc<str>> {
         match &self.dead_letter {
             Some(DeadLetter::Group(group)) => Some(group),
             _ => None,
@@ -401,7 +402,7 @@ impl Table {
     }
 
     /// The columns by which rows are claimed, first to last.
-    pub(super) fn order(&self) -> impl Iterator<Item = &Arc<str>> {
+    pub(super) fn order_columns(&self) -> impl Iterator<Item = &Arc<str>> {
         [self.priority.as_ref(), self.retry_after.as_ref()]
             .into_iter()
             .flatten()
@@ -410,7 +411,7 @@ impl Table {
 }
 
 /// Whether `name` can be a quoted identifier.
-fn identifier(name: &Arc<str>, dialect: Dialect) -> Result<(), DeclarationError> {
+fn validate_identifier(name: &Arc<str>, dialect: Dialect) -> Result<(), DeclarationError> {
     let why = match dialect {
         _ if name.is_empty() => "it is empty",
         _ if name.contains('\0') => "it has a NUL in it",

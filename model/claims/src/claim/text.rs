@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::settle::Settlement;
-use super::table::InstantType;
+use super::table::TimestampType;
 use super::token::Token;
 use rowlock_model::{Dialect, Value};
 
@@ -54,8 +54,8 @@ pub(super) struct Statement {
 
 /// The values for one execution. What a statement does not use may be left at its default.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Values {
-    pub(super) instants: InstantType,
+pub(super) struct Params {
+    pub(super) timestamp_type: TimestampType,
     pub(super) now_micros: i64,
     pub(super) expiry_micros: i64,
     pub(super) lease_micros: i64,
@@ -69,17 +69,17 @@ pub(super) struct Values {
     pub(super) queue_key: Option<Arc<str>>,
 }
 
-impl Values {
-    fn instant(&self, micros: i64) -> Value {
-        match self.instants {
-            InstantType::WithTimeZone => Value::TimestampTz(micros),
-            InstantType::WithoutTimeZone => Value::Timestamp(micros),
-            InstantType::Microseconds => Value::Int(micros),
+impl Params {
+    fn timestamp(&self, micros: i64) -> Value {
+        match self.timestamp_type {
+            TimestampType::WithTimeZone => Value::TimestampTz(micros),
+            TimestampType::WithoutTimeZone => Value::Timestamp(micros),
+            TimestampType::Microseconds => Value::Int(micros),
         }
     }
 
     /// Sets what depends on the kind of a settlement.
-    pub(super) fn retry(&mut self, settlement: Settlement) {
+    pub(super) fn set_retry_delay(&mut self, settlement: Settlement) {
         if let Settlement::RetryAfter(delay) = settlement {
             self.retry_in_micros = i64::try_from(delay.as_micros()).unwrap_or(i64::MAX / 2);
         }
@@ -92,8 +92,8 @@ impl Values {
             micros,
         };
         match arg {
-            Arg::Now => self.instant(self.now_micros),
-            Arg::Expiry => self.instant(self.expiry_micros),
+            Arg::Now => self.timestamp(self.now_micros),
+            Arg::Expiry => self.timestamp(self.expiry_micros),
             Arg::Lease => interval(self.lease_micros),
             Arg::LeaseMicros => Value::Int(self.lease_micros),
             Arg::Group => self.group.clone().unwrap_or(Value::Null),
@@ -101,12 +101,12 @@ impl Values {
             Arg::Id => self.id.clone().unwrap_or(Value::Null),
             Arg::HeldExpiry => self
                 .token
-                .map_or(Value::Null, |t| self.instant(t.expiry_micros)),
+                .map_or(Value::Null, |t| self.timestamp(t.expiry_micros)),
             Arg::Fence => self
                 .token
                 .and_then(|t| t.fence)
                 .map_or(Value::Null, Value::Int),
-            Arg::RetryAt => self.instant(self.now_micros.saturating_add(self.retry_in_micros)),
+            Arg::RetryAt => self.timestamp(self.now_micros.saturating_add(self.retry_in_micros)),
             Arg::RetryIn => interval(self.retry_in_micros),
             Arg::RetryMicros => Value::Int(self.retry_in_micros),
             Arg::DeadGroup => self.dead_group.clone().unwrap_or(Value::Null),
@@ -118,7 +118,7 @@ impl Values {
 
 impl Statement {
     /// The text for these values.
-    pub(super) fn text(&self, values: &Values) -> Cow<'_, str> {
+    pub(super) fn text(&self, values: &Params) -> Cow<'_, str> {
         match self.limit_at {
             None => Cow::Borrowed(&self.sql),
             Some(at) => {
@@ -129,7 +129,7 @@ impl Statement {
     }
 
     /// The arguments in the order of the placeholders.
-    pub(super) fn bind(&self, values: &Values) -> Vec<Value> {
+    pub(super) fn bind(&self, values: &Params) -> Vec<Value> {
         self.args.iter().map(|arg| values.get(*arg)).collect()
     }
 }
@@ -137,14 +137,14 @@ impl Statement {
 /// A statement for so many rows, named by their ids. For MySQL, MariaDB and SQLite, whose placeholders have no
 /// numbers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct OfIds {
+pub(super) struct IdListStatement {
     /// The text up to the id column of a condition, that included.
     pub(super) before: Statement,
     /// The rest of the conditions.
     pub(super) after: Statement,
 }
 
-impl OfIds {
+impl IdListStatement {
     /// The text for so many rows.
     pub(super) fn sql(&self, rows: usize) -> String {
         let (before, after) = (&self.before.sql, &self.after.sql);
@@ -155,7 +155,7 @@ impl OfIds {
     }
 
     /// The arguments for these rows.
-    pub(super) fn bind(&self, values: &Values, ids: impl Iterator<Item = Value>) -> Vec<Value> {
+    pub(super) fn bind(&self, values: &Params, ids: impl Iterator<Item = Value>) -> Vec<Value> {
         let mut args = self.before.bind(values);
         args.extend(ids);
         args.extend(self.after.bind(values));
@@ -165,16 +165,16 @@ impl OfIds {
 
 /// A text in the making.
 #[derive(Debug)]
-pub(super) struct Writer {
+pub(super) struct SqlWriter {
     dialect: Dialect,
     sql: String,
     args: Vec<Arg>,
     limit_at: Option<usize>,
 }
 
-impl Writer {
-    pub(super) fn new(dialect: Dialect) -> Writer {
-        Writer {
+impl SqlWriter {
+    pub(super) fn new(dialect: Dialect) -> SqlWriter {
+        SqlWriter {
             dialect,
             sql: String::new(),
             args: Vec::new(),
@@ -183,13 +183,13 @@ impl Writer {
     }
 
     /// Words of SQL, as they are.
-    pub(super) fn raw(&mut self, words: &str) -> &mut Writer {
+    pub(super) fn raw(&mut self, words: &str) -> &mut SqlWriter {
         self.sql.push_str(words);
         self
     }
 
     /// A quoted identifier.
-    pub(super) fn name(&mut self, name: &str) -> &mut Writer {
+    pub(super) fn ident(&mut self, name: &str) -> &mut SqlWriter {
         let quote = match self.dialect {
             Dialect::Postgres | Dialect::Sqlite => '"',
             Dialect::MySql | Dialect::MariaDb => '`',
@@ -207,20 +207,20 @@ impl Writer {
 
     /// A text as a literal. The caller makes sure that it has no backslash on MySQL and MariaDB,
     /// where that is an escape.
-    pub(super) fn literal(&mut self, text: &str) -> &mut Writer {
+    pub(super) fn literal(&mut self, text: &str) -> &mut SqlWriter {
         self.raw("'").raw(&text.replace('\'', "''")).raw("'")
     }
 
     /// A column of the alias `alias`.
-    pub(super) fn column(&mut self, alias: &str, name: &str) -> &mut Writer {
+    pub(super) fn column(&mut self, alias: &str, name: &str) -> &mut SqlWriter {
         if !alias.is_empty() {
             self.raw(alias).raw(".");
         }
-        self.name(name)
+        self.ident(name)
     }
 
     /// A placeholder. PostgreSQL numbers them: the same argument is sent once.
-    pub(super) fn arg(&mut self, arg: Arg) -> &mut Writer {
+    pub(super) fn arg(&mut self, arg: Arg) -> &mut SqlWriter {
         if self.dialect != Dialect::Postgres {
             self.args.push(arg);
             return self.raw("?");
@@ -237,7 +237,7 @@ impl Writer {
     /// `LIMIT` and how many rows. On PostgreSQL the number is part of the text: with a placeholder the
     /// server expects a tenth of the table, finds such a plan dear, and plans every claim anew, which
     /// takes longer than the claim.
-    pub(super) fn limit(&mut self) -> &mut Writer {
+    pub(super) fn limit(&mut self) -> &mut SqlWriter {
         self.raw(" LIMIT ");
         if self.dialect != Dialect::Postgres {
             return self.arg(Arg::Limit);
@@ -251,8 +251,8 @@ impl Writer {
         &mut self,
         separator: &str,
         items: impl IntoIterator<Item = T>,
-        mut write: impl FnMut(&mut Writer, T),
-    ) -> &mut Writer {
+        mut write: impl FnMut(&mut SqlWriter, T),
+    ) -> &mut SqlWriter {
         for (i, item) in items.into_iter().enumerate() {
             if i > 0 {
                 self.raw(separator);

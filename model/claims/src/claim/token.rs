@@ -54,19 +54,19 @@ impl Token {
 
 /// The length of a lease: whole seconds, at least one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct LeaseLength(i64);
+pub struct LeaseDuration(i64);
 
-impl Default for LeaseLength {
-    fn default() -> LeaseLength {
-        LeaseLength(30 * SECOND)
+impl Default for LeaseDuration {
+    fn default() -> LeaseDuration {
+        LeaseDuration(30 * SECOND)
     }
 }
 
-impl LeaseLength {
+impl LeaseDuration {
     /// `length`, rounded up to whole seconds and to one at least.
-    pub fn new(length: Duration) -> LeaseLength {
+    pub fn new(length: Duration) -> LeaseDuration {
         let micros = i64::try_from(length.as_micros()).unwrap_or(i64::MAX / 2);
-        LeaseLength(round_up(micros).max(SECOND))
+        LeaseDuration(round_up(micros).max(SECOND))
     }
 
     /// The end of a lease taken at `now_micros`: rounded **up** to a whole second, because every
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn the_end_of_a_lease_is_rounded_up_to_a_whole_second() {
-        let lease = LeaseLength::default();
+        let lease = LeaseDuration::default();
         assert_eq!(lease.expiry(NOON + 250_000), NOON + 31 * SECOND);
         assert_eq!(lease.expiry(NOON), NOON + 30 * SECOND);
         assert_eq!(lease.expiry(NOON + 1), NOON + 31 * SECOND);
@@ -114,17 +114,17 @@ mod tests {
 
     #[test]
     fn a_lease_has_whole_seconds_and_one_at_least() {
-        assert_eq!(LeaseLength::new(Duration::ZERO).as_micros(), SECOND);
+        assert_eq!(LeaseDuration::new(Duration::ZERO).as_micros(), SECOND);
         assert_eq!(
-            LeaseLength::new(Duration::from_millis(1)).as_micros(),
+            LeaseDuration::new(Duration::from_millis(1)).as_micros(),
             SECOND
         );
         assert_eq!(
-            LeaseLength::new(Duration::from_millis(1_001)).as_micros(),
+            LeaseDuration::new(Duration::from_millis(1_001)).as_micros(),
             2 * SECOND
         );
         assert_eq!(
-            LeaseLength::new(Duration::from_secs(30)).half(),
+            LeaseDuration::new(Duration::from_secs(30)).half(),
             Duration::from_secs(15)
         );
     }

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::error::{ClaimError, Doing};
+use super::error::{ClaimError, Phase};
 use super::pool::Pool;
-use super::table::Form;
+use super::table::ClaimStrategy;
 use rowlock_model::{Dialect, Host, Session, Value};
 
 /// The version of a server: its leading numbers.
@@ -29,10 +29,10 @@ impl Version {
     }
 
     /// The oldest server on which a form runs.
-    fn floor(dialect: Dialect, form: Form) -> Version {
+    fn minimum(dialect: Dialect, form: ClaimStrategy) -> Version {
         match (dialect, form) {
             // hashtextextended; SKIP LOCKED is older.
-            (Dialect::Postgres, Form::Advisory) => Version::new(11, 0, 0),
+            (Dialect::Postgres, ClaimStrategy::Advisory) => Version::new(11, 0, 0),
             (Dialect::Postgres, _) => Version::new(9, 5, 0),
             // SKIP LOCKED.
             (Dialect::MySql, _) => Version::new(8, 0, 1),
@@ -52,14 +52,14 @@ impl fmt::Display for Version {
 /// A text does not begin with a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a version")]
-pub struct NoVersion;
+pub struct ParseVersionError;
 
 impl FromStr for Version {
-    type Err = NoVersion;
+    type Err = ParseVersionError;
 
     /// From what a server says: `10.11.14-MariaDB-0+deb12u2`, `8.0.36-log`, `15.18 (Debian ..)`. An
     /// old prefix of MariaDB for clients that expect 5.5 is skipped.
-    fn from_str(text: &str) -> Result<Version, NoVersion> {
+    fn from_str(text: &str) -> Result<Version, ParseVersionError> {
         let text = match text.strip_prefix("5.5.5-") {
             Some(rest) if rest.contains("MariaDB") => rest,
             _ => text,
@@ -68,7 +68,7 @@ impl FromStr for Version {
         let mut numbers = text[..end.unwrap_or(text.len())].split('.');
         let mut next = || numbers.next().and_then(|number| number.parse().ok());
         Ok(Version {
-            major: next().ok_or(NoVersion)?,
+            major: next().ok_or(ParseVersionError)?,
             minor: next().unwrap_or(0),
             patch: next().unwrap_or(0),
         })
@@ -83,7 +83,7 @@ impl FromStr for Version {
 pub async fn check_server<H: Host>(
     pool: &Pool<H>,
     dialect: Dialect,
-    form: Form,
+    form: ClaimStrategy,
 ) -> Result<Version, ClaimError> {
     let mut session = pool.acquire().await.map_err(ClaimError::Connect)?;
     let sql = match dialect {
@@ -91,14 +91,14 @@ pub async fn check_server<H: Host>(
         Dialect::MySql | Dialect::MariaDb => "SELECT VERSION() AS version",
         Dialect::Sqlite => "SELECT sqlite_version() AS version",
     };
-    let reply = session.exec(sql, &[]).await;
-    let reply = reply.map_err(|error| ClaimError::of(Doing::Claim, error))?;
+    let reply = session.execute(sql, &[]).await;
+    let reply = reply.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;
     session.put_back();
     let text = reply.scalar().and_then(Value::as_str).unwrap_or_default();
-    let found: Version = text
-        .parse()
-        .map_err(|_| ClaimError::Contents(format!("`{text}` is no version of a server").into()))?;
-    let floor = Version::floor(dialect, form);
+    let found: Version = text.parse().map_err(|_| {
+        ClaimError::InvalidData(format!("`{text}` is no version of a server").into())
+    })?;
+    let floor = Version::minimum(dialect, form);
     match found >= floor {
         true => Ok(found),
         false => Err(ClaimError::ServerTooOld {
@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(read("8.0.36-log").unwrap(), "8.0.36");
         assert_eq!(read("15.18 (Debian 15.18-0+deb12u1)").unwrap(), "15.18.0");
         assert_eq!(read("17beta1").unwrap(), "17.0.0");
-        assert_eq!(read("MariaDB"), Err(NoVersion));
+        assert_eq!(read("MariaDB"), Err(ParseVersionError));
         assert!("8.0.9".parse::<Version>().unwrap() < "8.0.10".parse().unwrap());
     }
 }

@@ -3,7 +3,7 @@
 use std::future::Future;
 
 use super::advisory::Advisory;
-use super::error::{ClaimError, Next};
+use super::error::{ClaimError, Recovery};
 use super::lease::Lease;
 use super::row_lock::RowLock;
 use super::settle::{Job, Settlement};
@@ -24,7 +24,7 @@ impl Handler for Settlement {
 
 /// What became of the rows of a round.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Round {
+pub struct RoundStats {
     /// Rows taken into work.
     pub claimed: u32,
     /// Of them, settled as the handler said.
@@ -33,12 +33,12 @@ pub struct Round {
     pub redelivered: u32,
 }
 
-impl Round {
+impl RoundStats {
     /// Counts how a settlement ended; errors that tell of more than one row are passed on.
-    fn count(&mut self, rows: u32, result: Result<(), ClaimError>) -> Result<(), ClaimError> {
+    fn record(&mut self, rows: u32, result: Result<(), ClaimError>) -> Result<(), ClaimError> {
         match result {
             Ok(()) => self.settled += rows,
-            Err(error) if error.next() == Next::GiveUp => return Err(error),
+            Err(error) if error.recovery() == Recovery::GiveUp => return Err(error),
             Err(_) => self.redelivered += rows,
         }
         Ok(())
@@ -53,13 +53,13 @@ pub async fn lease_round<H: Host>(
     queue: &Lease<H>,
     limit: u32,
     handler: &impl Handler,
-) -> Result<Round, ClaimError> {
-    let mut round = Round::default();
+) -> Result<RoundStats, ClaimError> {
+    let mut round = RoundStats::default();
     let deliveries = queue.claim(limit).await?;
     round.claimed = deliveries.len() as u32;
     for mut delivery in deliveries {
         let settlement = handler.handle(delivery.job()).await;
-        round.count(1, delivery.settle(settlement).await)?;
+        round.record(1, delivery.settle(settlement).await)?;
     }
     Ok(round)
 }
@@ -73,8 +73,8 @@ pub async fn row_lock_round<H: Host>(
     queue: &RowLock<H>,
     limit: u32,
     handler: &impl Handler,
-) -> Result<Round, ClaimError> {
-    let mut round = Round::default();
+) -> Result<RoundStats, ClaimError> {
+    let mut round = RoundStats::default();
     let Some(mut batch) = queue.claim(limit).await? else {
         return Ok(round);
     };
@@ -82,12 +82,12 @@ pub async fn row_lock_round<H: Host>(
     for index in 0..batch.jobs().len() {
         let settlement = handler.handle(&batch.jobs()[index]).await;
         if let Err(error) = batch.settle(index, settlement).await {
-            round.count(round.claimed, Err(error))?;
+            round.record(round.claimed, Err(error))?;
             return Ok(round);
         }
     }
     let claimed = round.claimed;
-    round.count(claimed, batch.commit().await)?;
+    round.record(claimed, batch.commit().await)?;
     Ok(round)
 }
 
@@ -99,13 +99,13 @@ pub async fn advisory_round<H: Host>(
     queue: &Advisory<H>,
     limit: u32,
     handler: &impl Handler,
-) -> Result<Round, ClaimError> {
-    let mut round = Round::default();
+) -> Result<RoundStats, ClaimError> {
+    let mut round = RoundStats::default();
     let deliveries = queue.claim(limit).await?;
     round.claimed = deliveries.len() as u32;
     for mut delivery in deliveries {
         let settlement = handler.handle(delivery.job()).await;
-        round.count(1, delivery.settle(settlement).await)?;
+        round.record(1, delivery.settle(settlement).await)?;
     }
     Ok(round)
 }

@@ -16,9 +16,9 @@ impl Default for Deadline {
 
 impl Deadline {
     /// The shortest, in seconds.
-    pub const SHORTEST_SECONDS: f64 = 0.001;
+    pub const MIN_SECONDS: f64 = 0.001;
     /// The longest, in seconds.
-    pub const LONGEST_SECONDS: f64 = 300.0;
+    pub const MAX_SECONDS: f64 = 300.0;
 
     /// `seconds`, from 0.001 to 300 inclusive.
     ///
@@ -26,7 +26,7 @@ impl Deadline {
     /// [`GuardError::Deadline`]: outside of that, or no number. No connection is opened for it.
     pub fn from_seconds(seconds: f64) -> Result<Deadline, GuardError> {
         // Not a number is in no range.
-        if !(Self::SHORTEST_SECONDS..=Self::LONGEST_SECONDS).contains(&seconds) {
+        if !(Self::MIN_SECONDS..=Self::MAX_SECONDS).contains(&seconds) {
             return Err(GuardError::Deadline);
         }
         let exact = seconds * 1000.0;
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_range_is_refused() {
+    fn out_of_range_values_are_rejected() {
         for seconds in [
             0.0,
             -1.0,

@@ -45,7 +45,7 @@ impl Cause {
     }
 
     /// What the database said. Its DETAIL is a cause of its own.
-    pub(super) fn of(error: &DbError, secrets: &Secrets) -> Cause {
+    pub(super) fn from_db_error(error: &DbError, secrets: &Secrets) -> Cause {
         let detail = error.detail.as_ref().map(|detail| {
             Arc::new(Cause {
                 text: secrets.mask(detail).into(),
@@ -59,12 +59,12 @@ impl Cause {
     }
 
     /// Rebuilds the chain of any error, with nothing of the original left but masked texts.
-    pub fn rebuilt(error: &(dyn std::error::Error + 'static), secrets: &Secrets) -> Cause {
+    pub fn from_error_chain(error: &(dyn std::error::Error + 'static), secrets: &Secrets) -> Cause {
         Cause {
             text: secrets.mask(&error.to_string()).into(),
             next: error
                 .source()
-                .map(|source| Arc::new(Cause::rebuilt(source, secrets))),
+                .map(|source| Arc::new(Cause::from_error_chain(source, secrets))),
         }
     }
 }

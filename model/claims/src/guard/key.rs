@@ -15,7 +15,7 @@ pub struct Key(i64);
 
 impl Key {
     /// The key of the configuration `id`.
-    pub fn of(id: &str) -> Key {
+    pub fn from_id(id: &str) -> Key {
         let mut hash = Sha256::new();
         hash.update(PREFIX.as_bytes());
         hash.update(id.as_bytes());
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_those_of_every_other_participant() {
+    fn keys_match_other_implementations() {
         for (id, key) in [
             ("", 3_890_624_961_464_930_541),
             ("alpha", -8_187_121_688_807_872_226),
@@ -61,12 +61,15 @@ mod tests {
             ("guard-integration-alpha", -2_161_056_473_457_444_919),
             ("guard-integration-beta", -2_624_437_274_915_816_768),
         ] {
-            assert_eq!(Key::of(id).value(), key, "{id}");
+            assert_eq!(Key::from_id(id).value(), key, "{id}");
         }
     }
 
     #[test]
     fn pg_locks_shows_unsigned_halves() {
-        assert_eq!(Key::of("alpha").halves(), (2_388_754_483, 2_243_291_422));
+        assert_eq!(
+            Key::from_id("alpha").halves(),
+            (2_388_754_483, 2_243_291_422)
+        );
     }
 }

@@ -8,11 +8,11 @@ use super::error::{Cause, GuardError};
 use super::key::Key;
 use super::mutation::Mutation;
 use super::redact::Secrets;
-use rowlock_model::{DbError, ErrorClass, Host, Reply, Session, Value};
+use rowlock_model::{DbError, ErrorClass, Host, QueryResult, Session, Value};
 
 const TIMEOUT: &str = "SELECT set_config('lock_timeout', $1, false)";
 const LOCK: &str = "SELECT pg_advisory_lock($1)";
-const PROVE: &str = "SELECT pg_backend_pid() AS pid, EXISTS (SELECT 1 FROM pg_locks \
+const CHECK_OWNERSHIP: &str = "SELECT pg_backend_pid() AS pid, EXISTS (SELECT 1 FROM pg_locks \
      WHERE locktype = 'advisory' AND granted AND pid = pg_backend_pid() \
      AND classid::bigint = $1 AND objid::bigint = $2 AND objsubid = 1) AS held";
 const UNLOCK: &str = "SELECT pg_advisory_unlock($1) AS unlocked, pg_backend_pid() AS pid";
@@ -52,7 +52,7 @@ pub struct Guard<S: Session> {
     key: Key,
     state: State,
     options: GuardOptions,
-    prove: Arc<str>,
+    check_sql: Arc<str>,
 }
 
 impl<S: Session> std::fmt::Debug for Guard<S> {
@@ -78,7 +78,10 @@ impl<S: Session> Guard<S> {
         host.name_step("connect");
         match host.connect().await {
             Ok(session) => Guard::acquire_on(host, session, id, options).await,
-            Err(error) => Err(GuardError::Unavailable(Cause::of(&error, &options.secrets))),
+            Err(error) => Err(GuardError::Unavailable(Cause::from_db_error(
+                &error,
+                &options.secrets,
+            ))),
         }
     }
 
@@ -93,17 +96,17 @@ impl<S: Session> Guard<S> {
         options: GuardOptions,
     ) -> Result<Guard<S>, GuardError> {
         let key = match options.mutation {
-            Some(Mutation::SwappedKey) => Key::of(id).swapped(),
-            _ => Key::of(id),
+            Some(Mutation::SwappedKey) => Key::from_id(id).swapped(),
+            _ => Key::from_id(id),
         };
-        let answer = take(host, &mut session, key, &options).await;
-        match answer {
+        let result = acquire_lock(host, &mut session, key, &options).await;
+        match result {
             Ok(pid) => Ok(Guard {
                 session: Some(session),
                 pid,
                 key,
                 state: State::Held,
-                prove: prove_text(options.mutation),
+                check_sql: ownership_check_sql(options.mutation),
                 options,
             }),
             Err(error) => {
@@ -122,24 +125,24 @@ impl<S: Session> Guard<S> {
     pub async fn require_ownership<H: Host>(&mut self, host: &H) -> Result<(), GuardError> {
         let lost = |cause| Err(GuardError::Ownership(cause));
         let Some(mut session) = self.take_session() else {
-            return lost(self.why_not());
+            return lost(self.not_held_cause());
         };
         host.name_step("prove");
-        let answer = session.exec(&self.prove, &self.prove_args()).await;
-        let cause = match answer {
-            Ok(reply) => match read_proof(&reply) {
-                Some((pid, true)) if self.same_process(pid) => {
+        let result = session.execute(&self.check_sql, &self.check_args()).await;
+        let cause = match result {
+            Ok(reply) => match parse_ownership_check(&reply) {
+                Some((pid, true)) if self.is_same_backend(pid) => {
                     self.session = Some(session);
                     self.state = State::Held;
                     return Ok(());
                 }
-                Some((pid, _)) if !self.same_process(pid) => {
+                Some((pid, _)) if !self.is_same_backend(pid) => {
                     Cause::fixed("the session has another server process than before")
                 }
                 Some(_) => Cause::fixed("the server does not show the lock"),
                 None => Cause::fixed("the server's answer has another shape"),
             },
-            Err(error) => Cause::of(&error, &self.options.secrets),
+            Err(error) => Cause::from_db_error(&error, &self.options.secrets),
         };
         let _ = session.close().await;
         lost(cause)
@@ -156,11 +159,13 @@ impl<S: Session> Guard<S> {
             return Ok(());
         }
         let Some(mut session) = self.take_session() else {
-            return unconfirmed(self.why_not());
+            return unconfirmed(self.not_held_cause());
         };
         host.name_step("unlock");
-        let answer = session.exec(UNLOCK, &[Value::Int(self.key.value())]).await;
-        let doubt = match answer {
+        let result = session
+            .execute(UNLOCK, &[Value::Int(self.key.value())])
+            .await;
+        let failure = match result {
             Ok(reply) => match (reply.first("unlocked"), reply.first("pid")) {
                 (Some(Value::Bool(true)), Some(pid)) if *pid == self.pid => None,
                 (Some(Value::Bool(true)), Some(_)) => Some(Cause::fixed(
@@ -168,17 +173,17 @@ impl<S: Session> Guard<S> {
                 )),
                 _ => Some(Cause::fixed("the lock was not held any more")),
             },
-            Err(error) => Some(Cause::of(&error, &self.options.secrets)),
+            Err(error) => Some(Cause::from_db_error(&error, &self.options.secrets)),
         };
         host.name_step("close");
         let closed = session.close().await;
-        match (doubt, closed) {
+        match (failure, closed) {
             (None, Ok(())) => {
                 self.state = State::Released;
                 Ok(())
             }
-            (Some(doubt), _) => unconfirmed(doubt),
-            (None, Err(error)) => unconfirmed(Cause::of(&error, &self.options.secrets)),
+            (Some(failure), _) => unconfirmed(failure),
+            (None, Err(error)) => unconfirmed(Cause::from_db_error(&error, &self.options.secrets)),
         }
     }
 
@@ -200,35 +205,37 @@ impl<S: Session> Guard<S> {
         self.session.take()
     }
 
-    fn why_not(&self) -> Cause {
+    fn not_held_cause(&self) -> Cause {
         Cause::fixed(match self.state {
             State::Released => "it was given back before",
             State::Held | State::Retired => "it was given up before",
         })
     }
 
-    fn same_process(&self, pid: &Value) -> bool {
+    fn is_same_backend(&self, pid: &Value) -> bool {
         *pid == self.pid || self.options.mutation == Some(Mutation::ProveWithoutPid)
     }
 
-    fn prove_args(&self) -> Vec<Value> {
-        prove_args(self.key, self.options.mutation)
+    fn check_args(&self) -> Vec<Value> {
+        ownership_check_args(self.key, self.options.mutation)
     }
 }
 
 /// The text of the proof.
-fn prove_text(mutation: Option<Mutation>) -> Arc<str> {
+fn ownership_check_sql(mutation: Option<Mutation>) -> Arc<str> {
     match mutation {
         Some(Mutation::ProveByLocking) => {
             "SELECT pg_backend_pid() AS pid, pg_try_advisory_lock($1) AS held".into()
         }
-        Some(Mutation::ProveWithoutPid) => PROVE.replace(" AND pid = pg_backend_pid()", "").into(),
-        Some(Mutation::ProveWithoutKind) => PROVE.replace(" AND objsubid = 1", "").into(),
-        _ => PROVE.into(),
+        Some(Mutation::ProveWithoutPid) => CHECK_OWNERSHIP
+            .replace(" AND pid = pg_backend_pid()", "")
+            .into(),
+        Some(Mutation::ProveWithoutKind) => CHECK_OWNERSHIP.replace(" AND objsubid = 1", "").into(),
+        _ => CHECK_OWNERSHIP.into(),
     }
 }
 
-fn prove_args(key: Key, mutation: Option<Mutation>) -> Vec<Value> {
+fn ownership_check_args(key: Key, mutation: Option<Mutation>) -> Vec<Value> {
     if mutation == Some(Mutation::ProveByLocking) {
         return vec![Value::Int(key.value())];
     }
@@ -237,20 +244,21 @@ fn prove_args(key: Key, mutation: Option<Mutation>) -> Vec<Value> {
 }
 
 /// Process and answer of a proof.
-fn read_proof(reply: &Reply) -> Option<(&Value, bool)> {
+fn parse_ownership_check(reply: &QueryResult) -> Option<(&Value, bool)> {
     let held = reply.first("held").and_then(Value::as_bool)?;
     Some((reply.first("pid")?, held))
 }
 
 /// The three statements of an acquisition; the server process of the session.
-async fn take<H: Host, S: Session>(
+async fn acquire_lock<H: Host, S: Session>(
     host: &H,
     session: &mut S,
     key: Key,
     options: &GuardOptions,
 ) -> Result<Value, GuardError> {
     let secrets = &options.secrets;
-    let unavailable = |error: DbError| GuardError::Unavailable(Cause::of(&error, secrets));
+    let unavailable =
+        |error: DbError| GuardError::Unavailable(Cause::from_db_error(&error, secrets));
     let millis = match options.mutation {
         Some(Mutation::FloorDeadline) => {
             Deadline::floored(f64::from(options.deadline.millis()) / 1000.0 - 0.0005).millis()
@@ -260,23 +268,25 @@ async fn take<H: Host, S: Session>(
     host.name_step("deadline");
     let millis = Value::from(millis.to_string().as_str());
     session
-        .exec(TIMEOUT, &[millis])
+        .execute(TIMEOUT, &[millis])
         .await
         .map_err(unavailable)?;
     host.name_step("lock");
-    let locked = session.exec(LOCK, &[Value::Int(key.value())]).await;
+    let locked = session.execute(LOCK, &[Value::Int(key.value())]).await;
     locked.map_err(|error| match (error.class, &*error.code) {
         // What the server itself says about a lock; not whatever happens to carry that code.
-        (ErrorClass::Contention, "55P03") => GuardError::Contention(Cause::of(&error, secrets)),
+        (ErrorClass::Contention, "55P03") => {
+            GuardError::Contention(Cause::from_db_error(&error, secrets))
+        }
         _ => unavailable(error),
     })?;
     host.name_step("prove");
-    let text = prove_text(options.mutation);
+    let text = ownership_check_sql(options.mutation);
     let reply = session
-        .exec(&text, &prove_args(key, options.mutation))
+        .execute(&text, &ownership_check_args(key, options.mutation))
         .await;
     let reply = reply.map_err(unavailable)?;
-    match read_proof(&reply) {
+    match parse_ownership_check(&reply) {
         Some((pid, true)) => Ok(pid.clone()),
         // A pooler: the lock is on another server process.
         _ => Err(GuardError::Unavailable(Cause::fixed(
@@ -286,7 +296,7 @@ async fn take<H: Host, S: Session>(
 }
 
 /// What is done while a guard is held.
-pub trait Body<S: Session>: Send {
+pub trait GuardedWork<S: Session>: Send {
     /// What it gives.
     type Output: Send;
     /// How it fails.
@@ -304,13 +314,13 @@ pub trait Body<S: Session>: Send {
 pub enum GuardedError<E> {
     /// The guard was not had: nothing was done.
     #[error(transparent)]
-    NotHeld(GuardError),
+    NotAcquired(GuardError),
     /// The body failed, whatever came of the guard then.
     #[error("the guarded work failed")]
     Body(E),
     /// The body was done, but not certainly under the guard until its end.
     #[error(transparent)]
-    Doubt(GuardError),
+    Unconfirmed(GuardError),
 }
 
 /// Runs `body` under the guard of the configuration `id`.
@@ -318,18 +328,18 @@ pub enum GuardedError<E> {
 /// # Errors
 /// The body's own error comes first: then the connection is closed, and what that answers is of no
 /// interest. A body that swallowed a failed proof and went on is found out at the release.
-pub async fn guarded<H: Host, B: Body<H::Session>>(
+pub async fn guarded<H: Host, B: GuardedWork<H::Session>>(
     host: &H,
     id: &str,
     options: GuardOptions,
     body: &mut B,
 ) -> Result<B::Output, GuardedError<B::Error>> {
     let acquired = Guard::acquire(host, id, options).await;
-    let mut guard = acquired.map_err(GuardedError::NotHeld)?;
+    let mut guard = acquired.map_err(GuardedError::NotAcquired)?;
     match body.run(&mut guard).await {
         Ok(output) => match guard.release(host).await {
             Ok(()) => Ok(output),
-            Err(error) => Err(GuardedError::Doubt(error)),
+            Err(error) => Err(GuardedError::Unconfirmed(error)),
         },
         Err(error) => {
             guard.retire().await;

@@ -31,12 +31,12 @@ mod run;
 pub use deadline::Deadline;
 pub use error::{Cause, GuardError};
 pub use key::Key;
-pub use lock::{Body, Guard, GuardOptions, GuardedError, guarded};
+pub use lock::{Guard, GuardOptions, GuardedError, GuardedWork, guarded};
 pub use mutation::Mutation;
-pub use plan::{Kind, Operation, Plan};
+pub use plan::{Operation, OperationKind, Plan};
 pub use redact::Secrets;
 pub use run::{
-    Confirmation, Destination, Execution, Journal, Outcome, Ownership, Refusal, Report, Stage,
+    Confirmation, Destination, Execution, Journal, Outcome, Ownership, Report, RunError, RunPhase,
     Workspace, apply, sync,
 };
 

@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 
 /// What an operation does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Kind {
+pub enum OperationKind {
     /// Makes something new.
     Create,
     /// Changes something.
@@ -15,12 +15,12 @@ pub enum Kind {
     Delete,
 }
 
-impl Kind {
+impl OperationKind {
     fn name(self) -> &'static str {
         match self {
-            Kind::Create => "create",
-            Kind::Update => "update",
-            Kind::Delete => "delete",
+            OperationKind::Create => "create",
+            OperationKind::Update => "update",
+            OperationKind::Delete => "delete",
         }
     }
 }
@@ -31,7 +31,7 @@ pub struct Operation {
     /// Names it in records; unique in its plan.
     pub name: Arc<str>,
     /// What it does.
-    pub kind: Kind,
+    pub kind: OperationKind,
     /// What is written, as the destination takes it.
     pub content: Arc<str>,
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 const MASK: &str = "***";
 
 /// Shorter values are not masked: they would mangle ordinary text.
-const SHORTEST: usize = 4;
+const MIN_SECRET_LEN: usize = 4;
 
 /// Values that must not be shown.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -29,8 +29,8 @@ impl Secrets {
 
     /// The same secrets and this one. A value of fewer than four bytes is not masked.
     #[must_use]
-    pub fn and(mut self, value: &str) -> Secrets {
-        if value.len() >= SHORTEST {
+    pub fn with(mut self, value: &str) -> Secrets {
+        if value.len() >= MIN_SECRET_LEN {
             self.values.push(value.into());
             self.values.sort_by_key(|v| std::cmp::Reverse(v.len()));
             self.values.dedup();
@@ -41,12 +41,15 @@ impl Secrets {
     /// The same secrets and the password of a connection string, as written and, in a URL, as it is
     /// meant: `postgresql://user:secret@host/db`, `host=h password='a b'`.
     #[must_use]
-    pub fn and_those_of(self, connection: &str) -> Secrets {
+    pub fn with_connection_string(self, connection: &str) -> Secrets {
         let mut secrets = self;
-        for (start, end) in passwords(connection) {
+        for (start, end) in password_ranges(connection) {
             let written = &connection[start..end];
             let plain = written.trim_matches('\'').replace("\\'", "'");
-            secrets = secrets.and(written).and(&plain).and(&decoded(written));
+            secrets = secrets
+                .with(written)
+                .with(&plain)
+                .with(&percent_decode(written));
         }
         secrets
     }
@@ -55,7 +58,7 @@ impl Secrets {
     pub fn mask(&self, text: &str) -> String {
         let mut masked = String::with_capacity(text.len());
         let mut rest = 0;
-        for (start, end) in passwords(text) {
+        for (start, end) in password_ranges(text) {
             masked.push_str(&text[rest..start]);
             masked.push_str(MASK);
             rest = end;
@@ -71,7 +74,7 @@ impl Secrets {
 }
 
 /// Where the passwords of connection strings are in a text, in order.
-fn passwords(text: &str) -> Vec<(usize, usize)> {
+fn password_ranges(text: &str) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut from = 0;
     while from < text.len() {
@@ -82,8 +85,8 @@ fn passwords(text: &str) -> Vec<(usize, usize)> {
             break;
         };
         let span = match is_url {
-            true => in_url(rest, at + "://".len()),
-            false => Some(in_keyword(rest, at)),
+            true => url_password_range(rest, at + "://".len()),
+            false => Some(keyword_value_range(rest, at)),
         };
         match span {
             Some((start, end)) => {
@@ -99,7 +102,7 @@ fn passwords(text: &str) -> Vec<(usize, usize)> {
 }
 
 /// The password in `user:password@`, if a URL's authority begins at `start`.
-fn in_url(text: &str, start: usize) -> Option<(usize, usize)> {
+fn url_password_range(text: &str, start: usize) -> Option<(usize, usize)> {
     let authority = &text[start..];
     let end = authority
         .find(|c: char| c.is_whitespace() || "/?#\"'".contains(c))
@@ -125,7 +128,7 @@ fn find_keyword(text: &str) -> Option<usize> {
 }
 
 /// The value that begins at `start`: quoted, or up to the next blank.
-fn in_keyword(text: &str, start: usize) -> (usize, usize) {
+fn keyword_value_range(text: &str, start: usize) -> (usize, usize) {
     let value = &text[start..];
     let quoted = value.strip_prefix('\'');
     let end = match quoted {
@@ -146,7 +149,7 @@ fn in_keyword(text: &str, start: usize) -> (usize, usize) {
 }
 
 /// A text with `%41` replaced by what it stands for; as it is if that is no text.
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
     let mut i = 0;
@@ -172,13 +175,13 @@ mod tests {
 
     #[test]
     fn secrets_are_masked_and_ordinary_text_is_not_mangled() {
-        let secrets = Secrets::none().and("hunter22").and("hunter").and("abc");
+        let secrets = Secrets::none().with("hunter22").with("hunter").with("abc");
         assert_eq!(secrets.mask("hunter22, hunter, abc"), "***, ***, abc");
         assert_eq!(format!("{secrets:?}"), "Secrets(2)");
     }
 
     #[test]
-    fn passwords_in_connection_strings_are_masked_wherever_they_stand() {
+    fn connection_string_passwords_are_masked_anywhere() {
         let mask = |text| Secrets::none().mask(text);
         assert_eq!(
             mask("cannot reach postgresql://app:s3cr@t@db:5432/x: refused"),
@@ -208,13 +211,13 @@ mod tests {
     }
 
     #[test]
-    fn the_password_of_a_connection_is_known_again_elsewhere() {
-        let url = Secrets::none().and_those_of("postgresql://app:p%40ss%21@db/x");
+    fn connection_password_is_masked_in_other_text() {
+        let url = Secrets::none().with_connection_string("postgresql://app:p%40ss%21@db/x");
         assert_eq!(
             url.mask("refused p@ss! and p%40ss%21"),
             "refused *** and ***"
         );
-        let keywords = Secrets::none().and_those_of("host=db password='two words'");
+        let keywords = Secrets::none().with_connection_string("host=db password='two words'");
         assert_eq!(keywords.mask("said two words"), "said ***");
     }
 }

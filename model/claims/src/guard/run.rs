@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::error::{Cause, GuardError};
 use super::lock::{Guard, GuardOptions};
 use super::mutation::Mutation;
-use super::plan::{Kind, Operation, Plan};
+use super::plan::{Operation, OperationKind, Plan};
 use rowlock_model::{Host, Session, Value};
 
 /// Where the writes go. It has a client of its own; the guard's connection is never lent to it.
@@ -93,7 +93,7 @@ pub enum Execution {
 
 /// The step of a run at which it stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Stage {
+pub enum RunPhase {
     /// Checks before the guard.
     Checks,
     /// Reserving the write.
@@ -119,7 +119,7 @@ pub enum Stage {
 /// Why a run is not begun, or not gone on with.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Refusal {
+pub enum RunError {
     /// The run is registered for no configuration, or for another one.
     #[error("the run is not bound to this configuration")]
     Binding,
@@ -159,7 +159,7 @@ pub struct Report {
     /// The operation that was sent and not confirmed.
     pub uncertain: Option<Arc<str>>,
     /// Where and why it stopped.
-    pub stopped: Option<(Stage, Refusal)>,
+    pub stopped: Option<(RunPhase, RunError)>,
 }
 
 /// The right to write, proved again before every write.
@@ -203,18 +203,18 @@ impl<'a, S: Session> Ownership<'a, S> {
 }
 
 /// A run on its way.
-struct Run<'a, H: Host> {
+struct GuardedRun<'a, H: Host> {
     host: &'a H,
     options: GuardOptions,
     dispatched: bool,
     report: Report,
 }
 
-type Stopped = (Stage, Refusal);
+type RunFailure = (RunPhase, RunError);
 
-impl<'a, H: Host> Run<'a, H> {
-    fn new(host: &'a H, options: &GuardOptions) -> Run<'a, H> {
-        Run {
+impl<'a, H: Host> GuardedRun<'a, H> {
+    fn new(host: &'a H, options: &GuardOptions) -> GuardedRun<'a, H> {
+        GuardedRun {
             host,
             options: options.clone(),
             dispatched: false,
@@ -230,30 +230,30 @@ impl<'a, H: Host> Run<'a, H> {
         }
     }
 
-    fn other<E: std::error::Error + 'static>(&self, error: &E) -> Refusal {
-        Refusal::Other(Cause::rebuilt(error, &self.options.secrets))
+    fn wrap_error<E: std::error::Error + 'static>(&self, error: &E) -> RunError {
+        RunError::Other(Cause::from_error_chain(error, &self.options.secrets))
     }
 
     fn mutated(&self, mutation: Mutation) -> bool {
         self.options.mutation == Some(mutation)
     }
 
-    async fn reserve(&self, journal: &mut impl Journal) -> Result<(), Stopped> {
+    async fn reserve(&self, journal: &mut impl Journal) -> Result<(), RunFailure> {
         match journal.reserve().await {
             Ok(true) => Ok(()),
-            Ok(false) => Err((Stage::Reserve, Refusal::Reserved)),
-            Err(error) => Err((Stage::Reserve, self.other(&error))),
+            Ok(false) => Err((RunPhase::Reserve, RunError::Reserved)),
+            Err(error) => Err((RunPhase::Reserve, self.wrap_error(&error))),
         }
     }
 
-    async fn acquire(&self, id: &str) -> Result<Guard<H::Session>, Stopped> {
+    async fn acquire(&self, id: &str) -> Result<Guard<H::Session>, RunFailure> {
         let acquired = Guard::acquire(self.host, id, self.options.clone()).await;
-        acquired.map_err(|error| (Stage::Acquire, error.into()))
+        acquired.map_err(|error| (RunPhase::Acquire, error.into()))
     }
 
-    async fn schema(&self, destination: &mut impl Destination) -> Result<Arc<str>, Stopped> {
+    async fn schema(&self, destination: &mut impl Destination) -> Result<Arc<str>, RunFailure> {
         let schema = destination.schema().await;
-        schema.map_err(|error| (Stage::Schema, self.other(&error)))
+        schema.map_err(|error| (RunPhase::Schema, self.wrap_error(&error)))
     }
 
     /// Proves, writes, proves.
@@ -262,13 +262,13 @@ impl<'a, H: Host> Run<'a, H> {
         guard: &mut Guard<H::Session>,
         plan: &Plan,
         destination: &mut impl Destination,
-    ) -> Result<(), Stopped> {
-        let (host, stage) = (self.host, Stage::Apply);
+    ) -> Result<(), RunFailure> {
+        let (host, phase) = (self.host, RunPhase::Apply);
         let mut ownership = Ownership::new(guard);
         let mut operations = plan.operations.iter();
         let mut failed = None;
         for operation in operations.by_ref() {
-            if operation.kind == Kind::Delete {
+            if operation.kind == OperationKind::Delete {
                 self.report.skipped.push(Arc::clone(&operation.name));
                 continue;
             }
@@ -278,7 +278,7 @@ impl<'a, H: Host> Run<'a, H> {
                 break;
             }
             self.dispatched = true;
-            host.note("dispatched", &[Value::from(&*operation.name)]);
+            host.emit("dispatched", &[Value::from(&*operation.name)]);
             self.report.uncertain = Some(Arc::clone(&operation.name));
             match destination.write(operation).await {
                 Ok(()) => {
@@ -286,7 +286,7 @@ impl<'a, H: Host> Run<'a, H> {
                     self.report.completed.push(Arc::clone(&operation.name));
                 }
                 Err(error) => {
-                    failed = Some(self.other(&error));
+                    failed = Some(self.wrap_error(&error));
                     break;
                 }
             }
@@ -294,25 +294,25 @@ impl<'a, H: Host> Run<'a, H> {
         let rest = operations.map(|operation| Arc::clone(&operation.name));
         self.report.skipped.extend(rest);
         match failed {
-            Some(refusal) => Err((stage, refusal)),
+            Some(refusal) => Err((phase, refusal)),
             None => ownership
                 .after_final_operation(host)
                 .await
-                .map_err(|error| (stage, error.into())),
+                .map_err(|error| (phase, error.into())),
         }
     }
 
     /// Gives the guard back after success, closes it after a failure.
-    async fn leave(
+    async fn release_guard(
         &self,
         mut guard: Guard<H::Session>,
-        result: Result<(), Stopped>,
-    ) -> Result<(), Stopped> {
+        result: Result<(), RunFailure>,
+    ) -> Result<(), RunFailure> {
         match result {
             Ok(()) => guard
                 .release(self.host)
                 .await
-                .map_err(|error| (Stage::Release, error.into())),
+                .map_err(|error| (RunPhase::Release, error.into())),
             Err(stopped) => {
                 guard.retire().await;
                 Err(stopped)
@@ -321,26 +321,30 @@ impl<'a, H: Host> Run<'a, H> {
     }
 
     /// What came out, stored in the journal.
-    async fn finish(mut self, result: Result<(), Stopped>, journal: &mut impl Journal) -> Report {
+    async fn finish(
+        mut self,
+        result: Result<(), RunFailure>,
+        journal: &mut impl Journal,
+    ) -> Report {
         let mut stopped = result.err();
-        let checks = matches!(stopped, Some((Stage::Checks | Stage::Reserve, _)));
-        self.conclude(stopped.is_none());
+        let checks = matches!(stopped, Some((RunPhase::Checks | RunPhase::Reserve, _)));
+        self.set_outcome(stopped.is_none());
         self.report.stopped = stopped.clone();
         // A run that was refused before it began has nothing to store.
         if !checks && let Err(error) = journal.checkpoint(&self.report).await {
-            stopped.get_or_insert((Stage::Record, self.other(&error)));
+            stopped.get_or_insert((RunPhase::Record, self.wrap_error(&error)));
         }
         if stopped.is_none()
             && let Err(error) = journal.succeed().await
         {
-            stopped = Some((Stage::Record, self.other(&error)));
+            stopped = Some((RunPhase::Record, self.wrap_error(&error)));
         }
-        self.conclude(stopped.is_none());
+        self.set_outcome(stopped.is_none());
         self.report.stopped = stopped;
         self.report
     }
 
-    fn conclude(&mut self, success: bool) {
+    fn set_outcome(&mut self, success: bool) {
         let report = &mut self.report;
         (report.outcome, report.execution) = match (success, self.dispatched) {
             (true, _) => (Outcome::Succeeded, Execution::Completed),
@@ -352,10 +356,10 @@ impl<'a, H: Host> Run<'a, H> {
 }
 
 /// Whether the run may write for this configuration.
-fn bound(confirmation: &Confirmation, configuration: &str) -> Result<(), Stopped> {
+fn check_binding(confirmation: &Confirmation, configuration: &str) -> Result<(), RunFailure> {
     match confirmation.binding.as_deref() == Some(configuration) {
         true => Ok(()),
-        false => Err((Stage::Checks, Refusal::Binding)),
+        false => Err((RunPhase::Checks, RunError::Binding)),
     }
 }
 
@@ -371,11 +375,11 @@ pub async fn apply<H: Host>(
     destination: &mut impl Destination,
     journal: &mut impl Journal,
 ) -> Report {
-    let mut run = Run::new(host, options);
+    let mut run = GuardedRun::new(host, options);
     let result = async {
-        bound(confirmation, &plan.configuration)?;
+        check_binding(confirmation, &plan.configuration)?;
         if confirmation.checksum.as_deref() != Some(&*plan.checksum()) {
-            return Err((Stage::Checks, Refusal::Checksum));
+            return Err((RunPhase::Checks, RunError::Checksum));
         }
         run.reserve(journal).await?;
         let early = match run.mutated(Mutation::SchemaBeforeGuard) {
@@ -389,12 +393,12 @@ pub async fn apply<H: Host>(
                 None => run.schema(destination).await?,
             };
             if schema != plan.schema {
-                return Err((Stage::Schema, Refusal::Schema));
+                return Err((RunPhase::Schema, RunError::Schema));
             }
             run.write_all(&mut guard, plan, destination).await
         }
         .await;
-        run.leave(guard, result).await
+        run.release_guard(guard, result).await
     }
     .await;
     run.finish(result, journal).await
@@ -411,32 +415,32 @@ pub async fn sync<H: Host>(
     destination: &mut impl Destination,
     journal: &mut impl Journal,
 ) -> Report {
-    let mut run = Run::new(host, options);
+    let mut run = GuardedRun::new(host, options);
     let result = async {
-        bound(confirmation, configuration)?;
+        check_binding(confirmation, configuration)?;
         if !confirmation.write {
-            return Err((Stage::Checks, Refusal::Unconfirmed));
+            return Err((RunPhase::Checks, RunError::Unconfirmed));
         }
         run.reserve(journal).await?;
         let mut guard = run.acquire(configuration).await?;
         let result = async {
             let schema = run.schema(destination).await?;
             let plan = workspace.plan(&schema).await;
-            let plan = plan.map_err(|error| (Stage::Plan, run.other(&error)))?;
+            let plan = plan.map_err(|error| (RunPhase::Plan, run.wrap_error(&error)))?;
             if &*plan.configuration != configuration {
-                return Err((Stage::Plan, Refusal::Binding));
+                return Err((RunPhase::Plan, RunError::Binding));
             }
             let published = workspace.publish(&plan).await;
-            published.map_err(|error| (Stage::Publish, run.other(&error)))?;
+            published.map_err(|error| (RunPhase::Publish, run.wrap_error(&error)))?;
             let verified = workspace.verify(&plan).await;
-            let checksum = verified.map_err(|error| (Stage::Verify, run.other(&error)))?;
+            let checksum = verified.map_err(|error| (RunPhase::Verify, run.wrap_error(&error)))?;
             if checksum != plan.checksum() {
-                return Err((Stage::Verify, Refusal::Checksum));
+                return Err((RunPhase::Verify, RunError::Checksum));
             }
             run.write_all(&mut guard, &plan, destination).await
         }
         .await;
-        run.leave(guard, result).await
+        run.release_guard(guard, result).await
     }
     .await;
     run.finish(result, journal).await

@@ -13,14 +13,16 @@
 use std::future::Future;
 use std::time::Duration;
 
-use rowlock_model::{Batch, DbError, Dialect, ErrorClass, Host, Isolation, Reply, Session, Value};
+use rowlock_model::{
+    BatchResult, DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value,
+};
 
 /// What a transaction does between its begin and its commit.
-pub trait Work<S: Session>: Send {
+pub trait TransactionBody<S: Session>: Send {
     /// What it gives to the caller, once committed.
     type Output: Send;
     /// Why it may refuse by itself.
-    type Refusal: Send;
+    type Error: Send;
 
     /// Forgets what an earlier attempt left in memory. Runs before every attempt, the first
     /// included.
@@ -29,22 +31,22 @@ pub trait Work<S: Session>: Send {
     /// Runs the statements. Must neither begin nor end the transaction.
     fn run(
         &mut self,
-        session: &mut Watched<'_, S>,
-    ) -> impl Future<Output = Result<Self::Output, Stop<Self::Refusal>>> + Send;
+        session: &mut TrackedSession<'_, S>,
+    ) -> impl Future<Output = Result<Self::Output, BodyError<Self::Error>>> + Send;
 }
 
 /// Why the work of a transaction stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stop<R> {
+pub enum BodyError<R> {
     /// A statement was refused.
     Database(DbError),
     /// The work itself refuses; the transaction is rolled back and not repeated.
-    Refused(R),
+    Application(R),
 }
 
-impl<R> From<DbError> for Stop<R> {
-    fn from(error: DbError) -> Stop<R> {
-        Stop::Database(error)
+impl<R> From<DbError> for BodyError<R> {
+    fn from(error: DbError) -> BodyError<R> {
+        BodyError::Database(error)
     }
 }
 
@@ -53,12 +55,12 @@ impl<R> From<DbError> for Stop<R> {
 pub enum TransactionError<R> {
     /// Refused by the work itself; rolled back.
     #[error("refused by the transaction itself")]
-    Refused(R),
+    Application(R),
     /// Refused by the database, and not because of another transaction; rolled back.
     #[error(transparent)]
     Database(DbError),
     /// Lost against other transactions in every attempt; rolled back. Try later.
-    #[error("gave up after {attempts} attempts: {last}{}", detail(last))]
+    #[error("gave up after {attempts} attempts: {last}{}", conflict_detail(last))]
     Exhausted {
         /// How often it was tried.
         attempts: u32,
@@ -75,7 +77,7 @@ pub enum TransactionError<R> {
 
 /// The DETAIL of a conflict, in which the server says with what. That of a constraint is left out:
 /// it has values in it.
-fn detail(error: &DbError) -> String {
+fn conflict_detail(error: &DbError) -> String {
     let conflict = matches!(
         error.class,
         ErrorClass::Serialization | ErrorClass::Deadlock
@@ -92,11 +94,11 @@ pub struct RetryPolicy {
     /// Attempts in all, at least one.
     pub attempts: u32,
     /// The longest pause before the second attempt; it doubles with each further one.
-    pub first_pause: Duration,
+    pub initial_backoff: Duration,
     /// The longest pause at all.
-    pub longest_pause: Duration,
+    pub max_backoff: Duration,
     /// Whether a lock that was not to be had in time (`NOWAIT`, lock timeouts) is tried again.
-    pub contention: bool,
+    pub retry_on_contention: bool,
     /// A deliberate mistake, for checkers only.
     pub mutation: Option<Mutation>,
 }
@@ -106,7 +108,7 @@ pub struct RetryPolicy {
 #[non_exhaustive]
 pub enum Mutation {
     /// Let the work go on, and commit, after an error with which the attempt was lost.
-    GoOnAfterError,
+    ContinueAfterError,
     /// Believe that `COMMIT` commits, whatever its answer.
     IgnoreCommitTag,
 }
@@ -114,7 +116,7 @@ pub enum Mutation {
 impl Mutation {
     /// Every mutation with the name that scenario files use.
     pub const NAMED: [(&'static str, Mutation); 2] = [
-        ("go-on-after-error", Mutation::GoOnAfterError),
+        ("go-on-after-error", Mutation::ContinueAfterError),
         ("ignore-commit-tag", Mutation::IgnoreCommitTag),
     ];
 }
@@ -123,9 +125,9 @@ impl Default for RetryPolicy {
     fn default() -> RetryPolicy {
         RetryPolicy {
             attempts: 10,
-            first_pause: Duration::from_millis(40),
-            longest_pause: Duration::from_secs(1),
-            contention: false,
+            initial_backoff: Duration::from_millis(40),
+            max_backoff: Duration::from_secs(1),
+            retry_on_contention: false,
             mutation: None,
         }
     }
@@ -140,28 +142,28 @@ impl RetryPolicy {
     /// | a lock was not to be had in time | 55P03: no, somebody set a limit | 1205: yes | 5, 6: yes |
     ///
     /// 1205 undoes the statement only: the loop rolls back before it runs the work again.
-    pub fn on(dialect: Dialect) -> RetryPolicy {
+    pub fn for_dialect(dialect: Dialect) -> RetryPolicy {
         RetryPolicy {
-            contention: dialect != Dialect::Postgres,
+            retry_on_contention: dialect != Dialect::Postgres,
             ..RetryPolicy::default()
         }
     }
 
     /// Whether an attempt that failed with this error may succeed when it is repeated.
-    pub fn repeats(&self, class: ErrorClass) -> bool {
+    pub fn should_retry(&self, class: ErrorClass) -> bool {
         match class {
             ErrorClass::Serialization | ErrorClass::Deadlock | ErrorClass::ConnectionLost => true,
-            ErrorClass::Contention => self.contention,
+            ErrorClass::Contention => self.retry_on_contention,
             _ => false,
         }
     }
 
     /// The pause after attempt `attempt` (from 1) has failed: exponential, with the upper half of
     /// it drawn from `random`, so that those who collided do not collide again.
-    pub fn pause(&self, attempt: u32, random: u64) -> Duration {
+    pub fn backoff(&self, attempt: u32, random: u64) -> Duration {
         let doublings = attempt.saturating_sub(1).min(20);
-        let longest = self.first_pause.saturating_mul(1 << doublings);
-        let longest = longest.min(self.longest_pause);
+        let longest = self.initial_backoff.saturating_mul(1 << doublings);
+        let longest = longest.min(self.max_backoff);
         let micros = u64::try_from(longest.as_micros()).unwrap_or(u64::MAX);
         let half = micros / 2;
         Duration::from_micros(half + random % (micros - half + 1))
@@ -170,27 +172,27 @@ impl RetryPolicy {
 
 /// A session that remembers what went wrong since it was made.
 #[derive(Debug)]
-pub struct Watched<'a, S> {
+pub struct TrackedSession<'a, S> {
     session: &'a mut S,
     /// The last error but for 25P02, which only says that there was one before.
     cause: Option<DbError>,
     /// Not on PostgreSQL, which sees to it: the first error after which the transaction must not be
     /// committed.
-    lost: Option<DbError>,
+    fatal: Option<DbError>,
     mutation: Option<Mutation>,
 }
 
-impl<'a, S: Session> Watched<'a, S> {
-    fn new(session: &'a mut S, mutation: Option<Mutation>) -> Watched<'a, S> {
-        Watched {
+impl<'a, S: Session> TrackedSession<'a, S> {
+    fn new(session: &'a mut S, mutation: Option<Mutation>) -> TrackedSession<'a, S> {
+        TrackedSession {
             session,
             cause: None,
-            lost: None,
+            fatal: None,
             mutation,
         }
     }
 
-    fn remember(&mut self, error: &DbError) {
+    fn record_error(&mut self, error: &DbError) {
         if error.class != ErrorClass::TransactionAborted {
             self.cause = Some(error.clone());
         }
@@ -198,48 +200,48 @@ impl<'a, S: Session> Watched<'a, S> {
             error.class,
             ErrorClass::Serialization | ErrorClass::Deadlock | ErrorClass::Contention
         );
-        let goes_on = self.mutation == Some(Mutation::GoOnAfterError);
-        if lost && !goes_on && self.dialect() != Dialect::Postgres {
-            self.lost.get_or_insert_with(|| error.clone());
+        let ignore_error = self.mutation == Some(Mutation::ContinueAfterError);
+        if lost && !ignore_error && self.dialect() != Dialect::Postgres {
+            self.fatal.get_or_insert_with(|| error.clone());
         }
     }
 
     /// The error with which MySQL or MariaDB has rolled back. There is no transaction any more, and what is
     /// sent now would be stored by itself.
-    fn ended(&self) -> Option<DbError> {
-        let by_itself = matches!(self.dialect(), Dialect::MySql | Dialect::MariaDb);
-        let lost = self.lost.as_ref()?;
-        (by_itself && lost.class != ErrorClass::Contention).then(|| lost.clone())
+    fn rollback_error(&self) -> Option<DbError> {
+        let auto_rollback = matches!(self.dialect(), Dialect::MySql | Dialect::MariaDb);
+        let lost = self.fatal.as_ref()?;
+        (auto_rollback && lost.class != ErrorClass::Contention).then(|| lost.clone())
     }
 }
 
-impl<S: Session> Session for Watched<'_, S> {
+impl<S: Session> Session for TrackedSession<'_, S> {
     fn dialect(&self) -> Dialect {
         self.session.dialect()
     }
 
-    async fn exec(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
-        if let Some(error) = self.ended() {
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        if let Some(error) = self.rollback_error() {
             return Err(error);
         }
-        let result = self.session.exec(sql, args).await;
+        let result = self.session.execute(sql, args).await;
         if let Err(error) = &result {
-            self.remember(error);
+            self.record_error(error);
         }
         result
     }
 
-    async fn batch(&mut self, sql: &str) -> Result<Batch, DbError> {
-        if let Some(error) = self.ended() {
+    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
+        if let Some(error) = self.rollback_error() {
             return Err(error);
         }
-        let result = self.session.batch(sql).await;
+        let result = self.session.batch_execute(sql).await;
         let error = match &result {
             Ok(batch) => batch.error.as_ref(),
             Err(error) => Some(error),
         };
         if let Some(error) = error {
-            self.remember(error);
+            self.record_error(error);
         }
         result
     }
@@ -280,9 +282,9 @@ impl Begin {
     /// Begins it.
     pub(crate) async fn send<S: Session>(&self, session: &mut S) -> Result<(), DbError> {
         if !self.is_script {
-            return session.exec(&self.sql, &[]).await.map(drop);
+            return session.execute(&self.sql, &[]).await.map(drop);
         }
-        match session.batch(&self.sql).await?.error {
+        match session.batch_execute(&self.sql).await?.error {
             Some(error) => Err(error),
             None => Ok(()),
         }
@@ -290,8 +292,8 @@ impl Begin {
 }
 
 /// How one attempt ended without a commit.
-enum Failed<R> {
-    Refused(R),
+enum AttemptError<R> {
+    Application(R),
     /// The first error; the transaction is not committed.
     Error(DbError),
     /// The work said it was done, but the commit rolled back.
@@ -304,27 +306,29 @@ enum Failed<R> {
 ///
 /// # Errors
 /// See [`TransactionError`]. No transaction is open on the session afterwards.
-pub async fn transaction<H: Host, W: Work<H::Session>>(
+pub async fn transaction<H: Host, W: TransactionBody<H::Session>>(
     host: &H,
     session: &mut H::Session,
     policy: &RetryPolicy,
     isolation: Option<Isolation>,
     work: &mut W,
-) -> Result<W::Output, TransactionError<W::Refusal>> {
+) -> Result<W::Output, TransactionError<W::Error>> {
     let mut attempt = 1;
     loop {
         let (last, gives_up) = match run_once(session, policy, isolation, work).await {
             Ok(output) => return Ok(output),
-            Err(Failed::Refused(refusal)) => return Err(TransactionError::Refused(refusal)),
-            Err(Failed::Ambiguous(error)) => return Err(TransactionError::Ambiguous(error)),
-            Err(Failed::RolledBack(error)) => {
-                if !policy.repeats(error.class) {
+            Err(AttemptError::Application(app_error)) => {
+                return Err(TransactionError::Application(app_error));
+            }
+            Err(AttemptError::Ambiguous(error)) => return Err(TransactionError::Ambiguous(error)),
+            Err(AttemptError::RolledBack(error)) => {
+                if !policy.should_retry(error.class) {
                     return Err(TransactionError::RolledBack(error));
                 }
                 (error, false)
             }
-            Err(Failed::Error(error)) => {
-                let gives_up = !policy.repeats(error.class);
+            Err(AttemptError::Error(error)) => {
+                let gives_up = !policy.should_retry(error.class);
                 (error, gives_up)
             }
         };
@@ -337,7 +341,7 @@ pub async fn transaction<H: Host, W: Work<H::Session>>(
                 last,
             });
         }
-        host.sleep(policy.pause(attempt, host.random())).await;
+        host.sleep(policy.backoff(attempt, host.random())).await;
         if last.class == ErrorClass::ConnectionLost {
             *session = host.connect().await.map_err(TransactionError::Database)?;
         }
@@ -346,23 +350,25 @@ pub async fn transaction<H: Host, W: Work<H::Session>>(
 }
 
 /// One attempt, ended one way or the other.
-async fn run_once<S: Session, W: Work<S>>(
+async fn run_once<S: Session, W: TransactionBody<S>>(
     session: &mut S,
     policy: &RetryPolicy,
     isolation: Option<Isolation>,
     work: &mut W,
-) -> Result<W::Output, Failed<W::Refusal>> {
+) -> Result<W::Output, AttemptError<W::Error>> {
     work.reset();
     let begun = Begin::new(session.dialect(), isolation).send(session).await;
-    begun.map_err(Failed::Error)?;
-    let mut watched = Watched::new(session, policy.mutation);
-    let result = work.run(&mut watched).await;
-    let Watched { cause, lost, .. } = watched;
+    begun.map_err(AttemptError::Error)?;
+    let mut tracked = TrackedSession::new(session, policy.mutation);
+    let result = work.run(&mut tracked).await;
+    let TrackedSession {
+        cause, fatal: lost, ..
+    } = tracked;
     let failed = match (result, lost) {
-        (Err(Stop::Refused(refusal)), _) => Failed::Refused(refusal),
-        (_, Some(lost)) if policy.repeats(lost.class) => Failed::Error(lost),
+        (Err(BodyError::Application(app_error)), _) => AttemptError::Application(app_error),
+        (_, Some(lost)) if policy.should_retry(lost.class) => AttemptError::Error(lost),
         (Ok(output), _) => return commit(session, policy, cause).await.map(|()| output),
-        (Err(Stop::Database(error)), _) => Failed::Error(match error.class {
+        (Err(BodyError::Database(error)), _) => AttemptError::Error(match error.class {
             ErrorClass::TransactionAborted => cause.unwrap_or(error),
             _ => error,
         }),
@@ -374,31 +380,33 @@ async fn commit<S: Session, R>(
     session: &mut S,
     policy: &RetryPolicy,
     cause: Option<DbError>,
-) -> Result<(), Failed<R>> {
-    let believes = policy.mutation == Some(Mutation::IgnoreCommitTag);
-    match session.exec("COMMIT", &[]).await {
-        Ok(reply) if &*reply.tag == "ROLLBACK" && !believes => {
-            Err(Failed::RolledBack(cause.unwrap_or_else(|| {
+) -> Result<(), AttemptError<R>> {
+    let ignore_tag = policy.mutation == Some(Mutation::IgnoreCommitTag);
+    match session.execute("COMMIT", &[]).await {
+        Ok(reply) if &*reply.tag == "ROLLBACK" && !ignore_tag => {
+            Err(AttemptError::RolledBack(cause.unwrap_or_else(|| {
                 DbError::postgres("25P02", "COMMIT was answered by ROLLBACK")
             })))
         }
         Ok(_) => Ok(()),
-        Err(error) if error.class == ErrorClass::ConnectionLost => Err(Failed::Ambiguous(error)),
-        Err(error) => Err(roll_back(session, Failed::Error(error)).await),
+        Err(error) if error.class == ErrorClass::ConnectionLost => {
+            Err(AttemptError::Ambiguous(error))
+        }
+        Err(error) => Err(roll_back(session, AttemptError::Error(error)).await),
     }
 }
 
 /// Rolls back, whatever the error was: some errors undo only the statement, and a transaction that
 /// goes on after one of those would commit half of its work. A connection that is lost here was
 /// lost before the commit, which is the same.
-async fn roll_back<S: Session, R>(session: &mut S, failed: Failed<R>) -> Failed<R> {
+async fn roll_back<S: Session, R>(session: &mut S, failed: AttemptError<R>) -> AttemptError<R> {
     let lost = |error: &DbError| error.class == ErrorClass::ConnectionLost;
-    if matches!(&failed, Failed::Error(error) if lost(error)) {
+    if matches!(&failed, AttemptError::Error(error) if lost(error)) {
         return failed;
     }
-    match (session.exec("ROLLBACK", &[]).await, failed) {
+    match (session.execute("ROLLBACK", &[]).await, failed) {
         // The session must not be used again: let the loop replace it.
-        (Err(error), Failed::Error(_)) if lost(&error) => Failed::Error(error),
+        (Err(error), AttemptError::Error(_)) if lost(&error) => AttemptError::Error(error),
         (_, failed) => failed,
     }
 }

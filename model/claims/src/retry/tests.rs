@@ -16,9 +16,9 @@ struct Deposit {
     swallow: bool,
 }
 
-impl Work<FakeSession> for Deposit {
+impl TransactionBody<FakeSession> for Deposit {
     type Output = Vec<i64>;
-    type Refusal = &'static str;
+    type Error = &'static str;
 
     fn reset(&mut self) {
         self.resets += 1;
@@ -27,15 +27,15 @@ impl Work<FakeSession> for Deposit {
 
     async fn run(
         &mut self,
-        session: &mut Watched<'_, FakeSession>,
-    ) -> Result<Vec<i64>, Stop<&'static str>> {
-        let reply = session.exec("UPDATE account", &[]).await;
+        session: &mut TrackedSession<'_, FakeSession>,
+    ) -> Result<Vec<i64>, BodyError<&'static str>> {
+        let reply = session.execute("UPDATE account", &[]).await;
         if !self.swallow {
             reply?;
         }
         self.in_memory.push(1);
-        match session.exec("INSERT entry", &[]).await {
-            Ok(reply) if reply.affected == 9 => return Err(Stop::Refused("not today")),
+        match session.execute("INSERT entry", &[]).await {
+            Ok(reply) if reply.affected == 9 => return Err(BodyError::Application("not today")),
             Err(error) if !self.swallow => return Err(error.into()),
             _ => {}
         }
@@ -48,7 +48,7 @@ type Outcome = Result<Vec<i64>, TransactionError<&'static str>>;
 /// Runs a deposit; `fail` may replace the reply to a call.
 fn deposit(
     work: &mut Deposit,
-    fail: impl FnMut(&Call) -> Option<Result<Reply, DbError>> + Send + 'static,
+    fail: impl FnMut(&Call) -> Option<Result<QueryResult, DbError>> + Send + 'static,
 ) -> (Outcome, Vec<String>) {
     deposit_on(Dialect::Postgres, work, fail)
 }
@@ -56,20 +56,20 @@ fn deposit(
 fn deposit_on(
     dialect: Dialect,
     work: &mut Deposit,
-    mut fail: impl FnMut(&Call) -> Option<Result<Reply, DbError>> + Send + 'static,
+    mut fail: impl FnMut(&Call) -> Option<Result<QueryResult, DbError>> + Send + 'static,
 ) -> (Outcome, Vec<String>) {
     let host = FakeHost::new(0, move |call| {
         fail(call).unwrap_or_else(|| {
             Ok(match call.sql.split(' ').next() {
                 Some("UPDATE" | "INSERT") => affected("UPDATE", 1),
-                Some(word) => Reply::tag(word),
-                None => Reply::default(),
+                Some(word) => QueryResult::tag(word),
+                None => QueryResult::default(),
             })
         })
     });
     let policy = RetryPolicy {
         attempts: 3,
-        ..RetryPolicy::on(dialect)
+        ..RetryPolicy::for_dialect(dialect)
     };
     host.set_dialect(dialect);
     let outcome = host.run(async {
@@ -80,7 +80,7 @@ fn deposit_on(
 }
 
 #[test]
-fn a_lost_race_is_run_again_from_the_start() {
+fn conflict_is_retried_from_the_start() {
     let mut work = Deposit::default();
     let (outcome, log) = deposit(&mut work, |call| {
         (call.number == 3).then(|| Err(serialization()))
@@ -130,7 +130,7 @@ fn the_first_error_decides() {
     let (outcome, log) = deposit(&mut work, move |call| match call.sql.as_str() {
         "UPDATE account" => Some(Err(unique())),
         "INSERT entry" => Some(Err(DbError::postgres("25P02", "aborted"))),
-        "COMMIT" => Some(Ok(Reply::tag("ROLLBACK"))),
+        "COMMIT" => Some(Ok(QueryResult::tag("ROLLBACK"))),
         _ => None,
     });
     assert_eq!(outcome, Err(TransactionError::RolledBack(unique())));
@@ -142,7 +142,7 @@ fn the_first_error_decides() {
 }
 
 #[test]
-fn a_swallowed_lost_race_is_run_again() {
+fn ignored_conflict_is_retried() {
     let mut work = Deposit {
         swallow: true,
         ..Deposit::default()
@@ -150,7 +150,7 @@ fn a_swallowed_lost_race_is_run_again() {
     let mut first = true;
     let (outcome, _) = deposit(&mut work, move |call| match call.sql.as_str() {
         "UPDATE account" if first => Some(Err(serialization())),
-        "COMMIT" if std::mem::take(&mut first) => Some(Ok(Reply::tag("ROLLBACK"))),
+        "COMMIT" if std::mem::take(&mut first) => Some(Ok(QueryResult::tag("ROLLBACK"))),
         _ => None,
     });
     assert_eq!(outcome, Ok(vec![1]));
@@ -159,7 +159,7 @@ fn a_swallowed_lost_race_is_run_again() {
 
 /// What the database undid is neither committed nor gone on with, whatever the work makes of the error.
 #[test]
-fn a_swallowed_lost_race_is_run_again_where_the_server_lets_the_work_go_on() {
+fn ignored_conflict_is_retried_when_server_continues() {
     let deadlock = DbError::new(ErrorClass::Deadlock, "1213", "Deadlock found");
     let timeout = DbError::new(ErrorClass::Contention, "1205", "Lock wait timeout exceeded");
     for (error, sent) in [
@@ -205,7 +205,7 @@ fn the_error_that_ended_the_attempt_decides() {
         // Undone by a savepoint of the work.
         "UPDATE account" if first => Some(Err(DbError::postgres("23505", "duplicate key"))),
         "INSERT entry" if first => Some(Err(serialization())),
-        "COMMIT" if std::mem::take(&mut first) => Some(Ok(Reply::tag("ROLLBACK"))),
+        "COMMIT" if std::mem::take(&mut first) => Some(Ok(QueryResult::tag("ROLLBACK"))),
         _ => None,
     });
     assert_eq!(outcome, Ok(vec![1]));
@@ -229,11 +229,11 @@ fn a_connection_lost_at_commit_is_ambiguous_and_before_it_is_not() {
 }
 
 #[test]
-fn a_refusal_rolls_back_and_is_not_repeated() {
+fn application_error_rolls_back_without_retry() {
     let (outcome, log) = deposit(&mut Deposit::default(), |call| {
         (call.number == 3).then(|| Ok(affected("INSERT", 9)))
     });
-    assert_eq!(outcome, Err(TransactionError::Refused("not today")));
+    assert_eq!(outcome, Err(TransactionError::Application("not today")));
     assert_eq!(log.last().map(String::as_str), Some("1 ROLLBACK"));
 }
 
@@ -254,27 +254,27 @@ fn other_errors_are_not_repeated_at_any_call() {
 }
 
 #[test]
-fn pauses_double_and_are_jittered() {
+fn backoff_doubles_with_jitter() {
     let policy = RetryPolicy::default();
     let ms = Duration::from_millis;
-    assert_eq!(policy.pause(1, 0), ms(20));
-    assert_eq!(policy.pause(1, 20_000), ms(40));
-    assert_eq!(policy.pause(1, 20_001), ms(20));
-    assert_eq!(policy.pause(2, 0), ms(40));
-    assert_eq!(policy.pause(60, 0), ms(500));
-    let host = FakeHost::new(0, |_: &Call| Ok(Reply::default()));
+    assert_eq!(policy.backoff(1, 0), ms(20));
+    assert_eq!(policy.backoff(1, 20_000), ms(40));
+    assert_eq!(policy.backoff(1, 20_001), ms(20));
+    assert_eq!(policy.backoff(2, 0), ms(40));
+    assert_eq!(policy.backoff(60, 0), ms(500));
+    let host = FakeHost::new(0, |_: &Call| Ok(QueryResult::default()));
     host.set_random(&[5]);
     assert_eq!((host.random(), host.random()), (5, 0));
 }
 
 #[test]
-fn what_is_repeated_follows_from_the_database() {
+fn retryable_errors_depend_on_dialect() {
     let class = |dialect, code: &str| match dialect {
-        Dialect::Postgres => ErrorClass::of_sqlstate(code),
-        Dialect::Sqlite => ErrorClass::of_sqlite(code.parse().unwrap()),
-        Dialect::MySql | Dialect::MariaDb => ErrorClass::of_errno(code.parse().unwrap(), "HY000"),
+        Dialect::Postgres => ErrorClass::from_sqlstate(code),
+        Dialect::Sqlite => ErrorClass::from_sqlite_code(code.parse().unwrap()),
+        Dialect::MySql | Dialect::MariaDb => ErrorClass::from_errno(code.parse().unwrap(), "HY000"),
     };
-    for (dialect, repeated, passed_on) in [
+    for (dialect, retried, not_retried) in [
         (
             Dialect::Postgres,
             &["40001", "40P01"][..],
@@ -292,12 +292,18 @@ fn what_is_repeated_follows_from_the_database() {
         ),
         (Dialect::Sqlite, &["5", "517", "6"], &["2067", "1555", "1"]),
     ] {
-        let policy = RetryPolicy::on(dialect);
-        for code in repeated {
-            assert!(policy.repeats(class(dialect, code)), "{dialect} {code}");
+        let policy = RetryPolicy::for_dialect(dialect);
+        for code in retried {
+            assert!(
+                policy.should_retry(class(dialect, code)),
+                "{dialect} {code}"
+            );
         }
-        for code in passed_on {
-            assert!(!policy.repeats(class(dialect, code)), "{dialect} {code}");
+        for code in not_retried {
+            assert!(
+                !policy.should_retry(class(dialect, code)),
+                "{dialect} {code}"
+            );
         }
     }
 }

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Dialect, ErrorClass, Isolation, Reply, Value};
-use rowlock_scenarios::harness::{Blocked, StageError};
+use rowlock_model::{DbError, Dialect, ErrorClass, Isolation, QueryResult, Value};
+use rowlock_scenarios::harness::{Blocked, HarnessError};
 
-use super::{failed, failure};
-use crate::mysql::{MySqlLink, MySqlTarget};
+use super::{harness_error, with_context};
+use crate::mysql::{MySqlConn, MySqlTarget};
 use crate::server::MySqlServer;
-use crate::session::{Link, RealSession};
+use crate::session::{DriverConnection, LiveSession};
 use crate::target::Target;
-use waits::Queue;
+use waits::WaitTracker;
 
 /// The database of a run on a throwaway server, called as in the tests of MySQL and MariaDB.
 const DATABASE: &str = "test";
@@ -34,32 +34,32 @@ const OBSERVER_SETTINGS: &[&str] = &[
 const END_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
-pub(crate) struct MySqlStage {
+pub(crate) struct MySqlHarness {
     // Sessions before the server that they are on.
-    observer: MySqlLink,
+    observer: MySqlConn,
     /// Kept for its life; `None` for a server that is not ours.
     _server: Option<Arc<MySqlServer>>,
     /// The database of the run.
     target: MySqlTarget,
     database: String,
-    queue: Queue,
+    wait_tracker: WaitTracker,
 }
 
-impl MySqlStage {
-    pub(crate) async fn on_server(server: Arc<MySqlServer>) -> Result<MySqlStage, StageError> {
+impl MySqlHarness {
+    pub(crate) async fn on_server(server: Arc<MySqlServer>) -> Result<MySqlHarness, HarnessError> {
         let mut observer = server
             .target()
             .connect()
             .await
-            .map_err(failed("cannot connect to the throwaway server"))?;
-        prepare(&mut observer).await?;
-        let queue = Queue::on(&mut observer).await?;
-        Ok(MySqlStage {
+            .map_err(with_context("cannot connect to the throwaway server"))?;
+        configure_observer(&mut observer).await?;
+        let queue = WaitTracker::new(&mut observer).await?;
+        Ok(MySqlHarness {
             observer,
             target: server.target().with_database(DATABASE),
             _server: Some(server),
             database: DATABASE.to_owned(),
-            queue,
+            wait_tracker: queue,
         })
     }
 
@@ -67,20 +67,23 @@ impl MySqlStage {
     pub(crate) async fn on_url(
         target: &MySqlTarget,
         dialect: Dialect,
-    ) -> Result<MySqlStage, StageError> {
+    ) -> Result<MySqlHarness, HarnessError> {
         let database = target
             .database()
-            .ok_or_else(|| failure("the URL names no database"))?
+            .ok_or_else(|| harness_error("the URL names no database"))?
             .to_owned();
         let mut observer = target
             .connect()
             .await
-            .map_err(failed("cannot connect to the server"))?;
+            .map_err(with_context("cannot connect to the server"))?;
         if observer.dialect() != dialect {
-            return Err(failure(format!("the server is {}", observer.version())));
+            return Err(harness_error(format!(
+                "the server is {}",
+                observer.version()
+            )));
         }
         if !is_disposable(&mut observer, &database).await? {
-            return Err(failure(format!(
+            return Err(harness_error(format!(
                 "database `{database}` is not marked as disposable: a run drops it, makes it anew, \
                  and ends the sessions of others in it; to allow that, give it a name that ends \
                  with `_rowlock`{}",
@@ -94,14 +97,14 @@ impl MySqlStage {
                 }
             )));
         }
-        prepare(&mut observer).await?;
-        let queue = Queue::on(&mut observer).await?;
-        Ok(MySqlStage {
+        configure_observer(&mut observer).await?;
+        let queue = WaitTracker::new(&mut observer).await?;
+        Ok(MySqlHarness {
             observer,
             _server: None,
             target: target.clone(),
             database,
-            queue,
+            wait_tracker: queue,
         })
     }
 
@@ -113,30 +116,33 @@ impl MySqlStage {
         self.observer.version()
     }
 
-    pub(crate) async fn reset(&mut self, setup: &[String]) -> Result<(), StageError> {
-        self.end_others().await?;
+    pub(crate) async fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {
+        self.terminate_others().await?;
         let name = quote_identifier(&self.database);
         // The character set of a database that somebody made for us stays.
-        let create = match self.ask(&format!("SHOW CREATE DATABASE {name}")).await {
+        let create = match self
+            .observer_query(&format!("SHOW CREATE DATABASE {name}"))
+            .await
+        {
             Ok(reply) => reply.rows[0][1].to_string(),
             Err(_) => format!("CREATE DATABASE {name}"),
         };
         for sql in [&format!("DROP DATABASE IF EXISTS {name}"), &create] {
             self.observer
-                .exec(sql, &[])
+                .execute(sql, &[])
                 .await
-                .map_err(failed("cannot make an empty database"))?;
+                .map_err(with_context("cannot make an empty database"))?;
         }
-        self.queue.clear();
+        self.wait_tracker.clear();
         let sql = format!("USE {name}");
         self.observer
-            .batch(&sql)
+            .batch_execute(&sql)
             .await
-            .map_err(failed("cannot enter the empty database"))?;
+            .map_err(with_context("cannot enter the empty database"))?;
         self.run_setup(setup).await
     }
 
-    async fn run_setup(&self, setup: &[String]) -> Result<(), StageError> {
+    async fn run_setup(&self, setup: &[String]) -> Result<(), HarnessError> {
         if setup.is_empty() {
             return Ok(());
         }
@@ -144,24 +150,24 @@ impl MySqlStage {
             .target
             .connect()
             .await
-            .map_err(failed("cannot connect for the set-up"))?;
+            .map_err(with_context("cannot connect for the set-up"))?;
         for script in setup {
             super::run_setup_script(&mut session, script).await?;
         }
         session
             .close()
             .await
-            .map_err(failed("the set-up session was lost"))
+            .map_err(with_context("the set-up session was lost"))
     }
 
     /// Ends every session in the database of the run but our own.
-    async fn end_others(&mut self) -> Result<(), StageError> {
+    async fn terminate_others(&mut self) -> Result<(), HarnessError> {
         let sql = format!(
             "SELECT id FROM {} WHERE db = {} AND id <> CONNECTION_ID()",
-            self.queue.sessions(),
+            self.wait_tracker.processlist_table(),
             quote_text(&self.database)
         );
-        let reply = self.ask(&sql).await?;
+        let reply = self.observer_query(&sql).await?;
         for id in reply.rows.iter().filter_map(|row| row[0].as_int()) {
             self.terminate(id).await?;
         }
@@ -169,7 +175,7 @@ impl MySqlStage {
     }
 
     /// Sessions from now on count the rows that an `UPDATE` matches, or those that it changes.
-    pub(super) fn count_found_rows(&mut self, found_rows: bool) {
+    pub(super) fn set_found_rows(&mut self, found_rows: bool) {
         self.target = self.target.with_found_rows(found_rows);
     }
 
@@ -178,7 +184,7 @@ impl MySqlStage {
         _id: SessionId,
         label: &str,
         isolation: Option<Isolation>,
-    ) -> Result<RealSession, StageError> {
+    ) -> Result<LiveSession, HarnessError> {
         let target = match isolation {
             Some(isolation) => self.target.with_isolation(isolation),
             None => self.target.clone(),
@@ -186,21 +192,21 @@ impl MySqlStage {
         let link = target
             .connect()
             .await
-            .map_err(failed(&format!("session `{label}` cannot connect")))?;
-        Ok(RealSession::on_mysql(link))
+            .map_err(with_context(&format!("session `{label}` cannot connect")))?;
+        Ok(LiveSession::from_mysql(link))
     }
 
     /// The server looks for deadlocks itself and chooses the victim: there is nothing to plan.
     pub(super) async fn plan_victims(
         &mut self,
         _victims: &[SessionId],
-        _open: Vec<(SessionId, &mut RealSession)>,
-    ) -> Result<(), StageError> {
+        _open: Vec<(SessionId, &mut LiveSession)>,
+    ) -> Result<(), HarnessError> {
         Ok(())
     }
 
     /// How long to wait for a deadlock to be found.
-    pub(super) fn victim_timeout(&self) -> Result<Duration, StageError> {
+    pub(super) fn victim_timeout(&self) -> Result<Duration, HarnessError> {
         Ok(Duration::from_secs(2))
     }
 
@@ -209,8 +215,8 @@ impl MySqlStage {
         &mut self,
         busy: &[(SessionId, i64)],
         _all: &[(SessionId, i64)],
-    ) -> Result<Vec<SessionId>, StageError> {
-        let blocked = self.queue.blocked(&mut self.observer).await?;
+    ) -> Result<Vec<SessionId>, HarnessError> {
+        let blocked = self.wait_tracker.blocked(&mut self.observer).await?;
         let running = |blocked: &[i64]| -> Vec<SessionId> {
             busy.iter()
                 .filter(|(_, id)| !blocked.contains(id))
@@ -223,7 +229,9 @@ impl MySqlStage {
         // A thread of its own looks for cycles (MySQL), right after the wait began: until then
         // the victim of a deadlock looks like everybody else who waits.
         tokio::time::sleep(Duration::from_millis(5)).await;
-        Ok(running(&self.queue.blocked(&mut self.observer).await?))
+        Ok(running(
+            &self.wait_tracker.blocked(&mut self.observer).await?,
+        ))
     }
 
     pub(super) async fn blocked(
@@ -231,14 +239,14 @@ impl MySqlStage {
         busy: &[(SessionId, i64)],
         all: &[(SessionId, i64)],
         _labels: &[&str],
-    ) -> Result<Vec<Blocked>, StageError> {
+    ) -> Result<Vec<Blocked>, HarnessError> {
         if busy.is_empty() {
-            self.queue.clear();
+            self.wait_tracker.clear();
             return Ok(Vec::new());
         }
         let session_of = |id: i64| all.iter().find(|(_, i)| *i == id).map(|(s, _)| *s);
         let mut blocked = Vec::new();
-        for wait in self.queue.waits(&mut self.observer).await? {
+        for wait in self.wait_tracker.waits(&mut self.observer).await? {
             let Some((session, _)) = busy.iter().find(|(_, id)| *id == wait.waiter) else {
                 continue;
             };
@@ -257,51 +265,57 @@ impl MySqlStage {
         Ok(blocked)
     }
 
-    async fn ask(&mut self, sql: &str) -> Result<Reply, StageError> {
-        ask(&mut self.observer, sql).await
+    async fn observer_query(&mut self, sql: &str) -> Result<QueryResult, HarnessError> {
+        observer_query(&mut self.observer, sql).await
     }
 
     /// Ends a session and waits until its transaction and its locks are gone.
-    pub(super) async fn terminate(&mut self, id: i64) -> Result<(), StageError> {
-        match self.observer.exec(&format!("KILL {id}"), &[]).await {
+    pub(super) async fn terminate(&mut self, id: i64) -> Result<(), HarnessError> {
+        match self.observer.execute(&format!("KILL {id}"), &[]).await {
             Ok(_) => {}
             // Gone already.
             Err(error) if &*error.code == "1094" => return Ok(()),
-            Err(error) => return Err(failed("cannot end a session")(error)),
+            Err(error) => return Err(with_context("cannot end a session")(error)),
         }
-        let sql = format!("SELECT 1 FROM {} WHERE id = {id}", self.queue.sessions());
+        let sql = format!(
+            "SELECT 1 FROM {} WHERE id = {id}",
+            self.wait_tracker.processlist_table()
+        );
         let deadline = Instant::now() + END_TIMEOUT;
-        while !self.ask(&sql).await?.rows.is_empty() {
+        while !self.observer_query(&sql).await?.rows.is_empty() {
             if Instant::now() > deadline {
-                return Err(failure("a session that was killed does not end"));
+                return Err(harness_error("a session that was killed does not end"));
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         Ok(())
     }
 
-    pub(super) async fn query(&mut self, sql: &str) -> Result<Result<Reply, DbError>, StageError> {
-        match self.observer.exec(sql, &[]).await {
+    pub(super) async fn query(
+        &mut self,
+        sql: &str,
+    ) -> Result<Result<QueryResult, DbError>, HarnessError> {
+        match self.observer.execute(sql, &[]).await {
             Err(error) if error.class == ErrorClass::ConnectionLost => {
-                Err(failed("the observing session was lost")(error))
+                Err(with_context("the observing session was lost")(error))
             }
-            answer => Ok(answer),
+            result => Ok(result),
         }
     }
 }
 
-async fn prepare(observer: &mut MySqlLink) -> Result<(), StageError> {
+async fn configure_observer(observer: &mut MySqlConn) -> Result<(), HarnessError> {
     for sql in OBSERVER_SETTINGS {
         observer
-            .exec(sql, &[])
+            .execute(sql, &[])
             .await
-            .map_err(failed("cannot prepare the observing session"))?;
+            .map_err(with_context("cannot prepare the observing session"))?;
     }
     Ok(())
 }
 
 /// MariaDB keeps a comment with a database; MySQL does not, so there the name must tell.
-async fn is_disposable(observer: &mut MySqlLink, database: &str) -> Result<bool, StageError> {
+async fn is_disposable(observer: &mut MySqlConn, database: &str) -> Result<bool, HarnessError> {
     if database.ends_with("_rowlock") {
         return Ok(true);
     }
@@ -312,17 +326,17 @@ async fn is_disposable(observer: &mut MySqlLink, database: &str) -> Result<bool,
         "SELECT schema_comment FROM information_schema.schemata WHERE schema_name = {}",
         quote_text(database)
     );
-    let reply = ask(observer, &sql).await?;
+    let reply = observer_query(observer, &sql).await?;
     let comment = reply.scalar().and_then(Value::as_str).unwrap_or("");
     Ok(comment.contains(Target::DISPOSABLE))
 }
 
 /// A query of the stage itself.
-async fn ask(observer: &mut MySqlLink, sql: &str) -> Result<Reply, StageError> {
+async fn observer_query(observer: &mut MySqlConn, sql: &str) -> Result<QueryResult, HarnessError> {
     observer
-        .exec(sql, &[])
+        .execute(sql, &[])
         .await
-        .map_err(failed("cannot ask the server"))
+        .map_err(with_context("cannot ask the server"))
 }
 
 fn quote_identifier(name: &str) -> String {

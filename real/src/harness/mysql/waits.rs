@@ -14,13 +14,13 @@
 
 use std::time::Duration;
 
-use rowlock_model::{Dialect, Reply, Row, Value};
-use rowlock_scenarios::harness::StageError;
+use rowlock_model::{Dialect, QueryResult, Row, Value};
+use rowlock_scenarios::harness::HarnessError;
 use tokio::time::Instant;
 
-use super::ask;
-use crate::mysql::MySqlLink;
-use crate::session::Link;
+use super::observer_query;
+use crate::mysql::MySqlConn;
+use crate::session::DriverConnection;
 
 /// How old MariaDB's snapshot of its transactions must be before it is made anew: 100 ms, and some.
 const SNAPSHOT_AGE: Duration = Duration::from_millis(120);
@@ -41,20 +41,20 @@ pub(super) struct Wait {
 
 /// Those who wait, in the order in which they began, as far as it was seen.
 #[derive(Debug)]
-pub(super) struct Queue {
+pub(super) struct WaitTracker {
     /// The table of sessions; MySQL has moved it.
-    sessions: &'static str,
+    processlist_table: &'static str,
     /// Whether metadata locks can be seen.
-    sees_metadata: bool,
+    has_metadata_locks: bool,
     /// Connections and what they wait on, once that is known.
     order: Vec<(i64, Option<String>)>,
     /// When MariaDB's snapshot was read last.
-    read: Option<Instant>,
+    last_read: Option<Instant>,
 }
 
 /// One lock that one connection holds or wants.
 #[derive(Debug)]
-struct Metadata {
+struct MetadataLock {
     object: String,
     mode: String,
     is_granted: bool,
@@ -62,23 +62,23 @@ struct Metadata {
     is_waiting: bool,
 }
 
-impl Queue {
-    pub(super) async fn on(observer: &mut MySqlLink) -> Result<Queue, StageError> {
-        let reply = ask(observer, "SELECT @@performance_schema").await?;
-        Ok(Queue {
-            sessions: match observer.dialect() {
+impl WaitTracker {
+    pub(super) async fn new(observer: &mut MySqlConn) -> Result<WaitTracker, HarnessError> {
+        let reply = observer_query(observer, "SELECT @@performance_schema").await?;
+        Ok(WaitTracker {
+            processlist_table: match observer.dialect() {
                 Dialect::MariaDb => "information_schema.processlist",
                 _ => "performance_schema.processlist",
             },
-            sees_metadata: reply.scalar() == Some(&Value::Int(1)),
+            has_metadata_locks: reply.scalar() == Some(&Value::Int(1)),
             order: Vec::new(),
-            read: None,
+            last_read: None,
         })
     }
 
     /// The server's table of its sessions.
-    pub(super) fn sessions(&self) -> &'static str {
-        self.sessions
+    pub(super) fn processlist_table(&self) -> &'static str {
+        self.processlist_table
     }
 
     /// Forgets everybody.
@@ -89,20 +89,23 @@ impl Queue {
     /// The connections that wait for any lock, now.
     pub(super) async fn blocked(
         &mut self,
-        observer: &mut MySqlLink,
-    ) -> Result<Vec<i64>, StageError> {
-        let sql = format!("SELECT id FROM {} WHERE {WAITING_STATE}", self.sessions);
-        let mut blocked = ints(&ask(observer, &sql).await?);
+        observer: &mut MySqlConn,
+    ) -> Result<Vec<i64>, HarnessError> {
+        let sql = format!(
+            "SELECT id FROM {} WHERE {WAITING_STATE}",
+            self.processlist_table
+        );
+        let mut blocked = ints(&observer_query(observer, &sql).await?);
         if observer.dialect() == Dialect::MariaDb {
-            let reply = ask(observer, "SHOW ENGINE INNODB STATUS").await?;
+            let reply = observer_query(observer, "SHOW ENGINE INNODB STATUS").await?;
             let status = reply.rows.first().and_then(|row| row[2].as_str());
-            blocked.extend(lock_waits_of_status(status.unwrap_or("")));
+            blocked.extend(parse_status_lock_waits(status.unwrap_or("")));
         } else {
             let sql = "SELECT DISTINCT t.processlist_id FROM performance_schema.data_lock_waits w \
                 JOIN performance_schema.data_locks l ON l.lock_type = 'TABLE' \
                 AND l.engine_transaction_id = w.requesting_engine_transaction_id \
                 JOIN performance_schema.threads t ON t.thread_id = l.thread_id";
-            blocked.extend(ints(&ask(observer, sql).await?));
+            blocked.extend(ints(&observer_query(observer, sql).await?));
         }
         self.order.retain(|(id, _)| blocked.contains(id));
         for id in &blocked {
@@ -116,18 +119,18 @@ impl Queue {
     /// Everybody who waits, with blockers. To be called when all are at rest.
     pub(super) async fn waits(
         &mut self,
-        observer: &mut MySqlLink,
-    ) -> Result<Vec<Wait>, StageError> {
+        observer: &mut MySqlConn,
+    ) -> Result<Vec<Wait>, HarnessError> {
         let mut waits = match observer.dialect() {
-            Dialect::MariaDb => self.row_waits_of_mariadb(observer).await?,
-            _ => row_waits_of_mysql(observer).await?,
+            Dialect::MariaDb => self.mariadb_row_waits(observer).await?,
+            _ => mysql_row_waits(observer).await?,
         };
         waits.extend(self.metadata_waits(observer).await?);
         Ok(waits)
     }
 
     /// Notes what `waiter` waits on. Who went on and waits for something else is last again.
-    fn enter(&mut self, waiter: i64, object: &str) {
+    fn record_wait(&mut self, waiter: i64, object: &str) {
         let known = self.order.iter().position(|(id, _)| *id == waiter);
         match known.map(|at| (at, &self.order[at].1)) {
             Some((_, Some(noted))) if noted == object => return,
@@ -143,15 +146,15 @@ impl Queue {
 
     /// Whether `other` waits for something since before `waiter` does.
     fn is_ahead(&self, other: i64, waiter: i64) -> bool {
-        let place = |id: i64| self.order.iter().position(|(i, _)| *i == id);
-        place(other) < place(waiter)
+        let position_of = |id: i64| self.order.iter().position(|(i, _)| *i == id);
+        position_of(other) < position_of(waiter)
     }
 
-    async fn row_waits_of_mariadb(
+    async fn mariadb_row_waits(
         &mut self,
-        observer: &mut MySqlLink,
-    ) -> Result<Vec<Wait>, StageError> {
-        if let Some(read) = self.read {
+        observer: &mut MySqlConn,
+    ) -> Result<Vec<Wait>, HarnessError> {
+        if let Some(read) = self.last_read {
             tokio::time::sleep_until(read + SNAPSHOT_AGE).await;
         }
         // One query: all three tables from one snapshot.
@@ -163,11 +166,11 @@ impl Queue {
              JOIN information_schema.innodb_trx b ON b.trx_id = w.blocking_trx_id \
              JOIN information_schema.innodb_locks l ON l.lock_id = w.requested_lock_id \
              ORDER BY r.trx_wait_started, r.trx_id";
-        let reply = ask(observer, sql).await?;
-        self.read = Some(Instant::now());
+        let reply = observer_query(observer, sql).await?;
+        self.last_read = Some(Instant::now());
         for row in reply.rows.iter() {
             if let Some(waiter) = row[0].as_int() {
-                self.enter(waiter, &row[2].to_string());
+                self.record_wait(waiter, &row[2].to_string());
             }
         }
         let mut waits: Vec<Wait> = Vec::new();
@@ -175,23 +178,26 @@ impl Queue {
             let (Some(waiter), Some(blocker)) = (row[0].as_int(), row[1].as_int()) else {
                 continue;
             };
-            let only_wants = row[3] == Value::Int(1);
-            let blockers = match only_wants && !self.is_ahead(blocker, waiter) {
+            let blocker_is_waiting = row[3] == Value::Int(1);
+            let blockers = match blocker_is_waiting && !self.is_ahead(blocker, waiter) {
                 true => Vec::new(),
                 false => vec![blocker],
             };
-            add(&mut waits, waiter, blockers, || describe_row(&row[4..]));
+            add_blockers(&mut waits, waiter, blockers, || describe_row(&row[4..]));
         }
         Ok(waits)
     }
 
-    async fn metadata_waits(&mut self, observer: &mut MySqlLink) -> Result<Vec<Wait>, StageError> {
-        if !self.sees_metadata {
+    async fn metadata_waits(
+        &mut self,
+        observer: &mut MySqlConn,
+    ) -> Result<Vec<Wait>, HarnessError> {
+        if !self.has_metadata_locks {
             let sql = format!(
                 "SELECT id, state FROM {} WHERE {WAITING_STATE}",
-                self.sessions
+                self.processlist_table
             );
-            let reply = ask(observer, &sql).await?;
+            let reply = observer_query(observer, &sql).await?;
             let wait = |row: &Row| {
                 Some(Wait {
                     waiter: row[0].as_int()?,
@@ -208,18 +214,18 @@ impl Queue {
              FROM performance_schema.metadata_locks m \
              JOIN performance_schema.threads t ON t.thread_id = m.owner_thread_id \
              WHERE t.processlist_id <> CONNECTION_ID() ORDER BY m.owner_event_id";
-        let reply = ask(observer, sql).await?;
-        let locks: Vec<Metadata> = reply.rows.iter().filter_map(metadata).collect();
-        let wanted: Vec<&Metadata> = locks
+        let reply = observer_query(observer, sql).await?;
+        let locks: Vec<MetadataLock> = reply.rows.iter().filter_map(parse_metadata_lock).collect();
+        let requested: Vec<&MetadataLock> = locks
             .iter()
             .filter(|lock| !lock.is_granted && lock.is_waiting)
             .collect();
-        for lock in &wanted {
-            self.enter(lock.owner, &lock.object);
+        for lock in &requested {
+            self.record_wait(lock.owner, &lock.object);
         }
         let mut waits = Vec::new();
-        for lock in wanted {
-            let conflicts = |other: &&Metadata| {
+        for lock in requested {
+            let conflicts = |other: &&MetadataLock| {
                 other.object == lock.object
                     && other.owner != lock.owner
                     && are_in_conflict(&lock.mode, &other.mode)
@@ -230,7 +236,7 @@ impl Queue {
                         })
             };
             let blockers = locks.iter().filter(conflicts).map(|other| other.owner);
-            add(&mut waits, lock.owner, blockers.collect(), || {
+            add_blockers(&mut waits, lock.owner, blockers.collect(), || {
                 format!("{} ({})", lock.object, lock.mode)
             });
         }
@@ -238,8 +244,8 @@ impl Queue {
     }
 }
 
-async fn row_waits_of_mysql(observer: &mut MySqlLink) -> Result<Vec<Wait>, StageError> {
-    let owners = ask(
+async fn mysql_row_waits(observer: &mut MySqlConn) -> Result<Vec<Wait>, HarnessError> {
+    let owners = observer_query(
         observer,
         "SELECT DISTINCT l.engine_transaction_id, t.processlist_id \
          FROM performance_schema.data_locks l \
@@ -251,7 +257,7 @@ async fn row_waits_of_mysql(observer: &mut MySqlLink) -> Result<Vec<Wait>, Stage
         let row = owners.rows.iter().find(|row| row[0] == *transaction);
         row.and_then(|row| row[1].as_int())
     };
-    let reply = ask(
+    let reply = observer_query(
         observer,
         "SELECT w.requesting_engine_transaction_id, w.blocking_engine_transaction_id, \
          CONCAT(l.object_schema, '.', l.object_name), l.index_name, l.lock_mode, l.lock_data \
@@ -263,14 +269,19 @@ async fn row_waits_of_mysql(observer: &mut MySqlLink) -> Result<Vec<Wait>, Stage
     for row in reply.rows.iter() {
         if let Some(waiter) = owner_of(&row[0]) {
             let blockers = owner_of(&row[1]).into_iter().collect();
-            add(&mut waits, waiter, blockers, || describe_row(&row[2..]));
+            add_blockers(&mut waits, waiter, blockers, || describe_row(&row[2..]));
         }
     }
     Ok(waits)
 }
 
 /// Adds blockers to the wait of `waiter`.
-fn add(waits: &mut Vec<Wait>, waiter: i64, blockers: Vec<i64>, object: impl FnOnce() -> String) {
+fn add_blockers(
+    waits: &mut Vec<Wait>,
+    waiter: i64,
+    blockers: Vec<i64>,
+    object: impl FnOnce() -> String,
+) {
     match waits.iter_mut().find(|wait| wait.waiter == waiter) {
         Some(wait) => wait.blockers.extend(blockers),
         None => waits.push(Wait {
@@ -299,8 +310,8 @@ fn describe_row(row: &[Value]) -> String {
     }
 }
 
-fn metadata(row: &Row) -> Option<Metadata> {
-    Some(Metadata {
+fn parse_metadata_lock(row: &Row) -> Option<MetadataLock> {
+    Some(MetadataLock {
         object: row[0].to_string(),
         mode: row[1].to_string(),
         is_granted: row[2] == Value::Int(1),
@@ -337,8 +348,8 @@ fn are_in_conflict(a: &str, b: &str) -> bool {
         &[2, 3, 4, 5, 6, 7, 8, 9],
         &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9],
     ];
-    let place = |mode: &str| MODES.iter().position(|m| *m == mode);
-    match (place(a), place(b)) {
+    let position_of = |mode: &str| MODES.iter().position(|m| *m == mode);
+    match (position_of(a), position_of(b)) {
         (Some(a), Some(b)) => CONFLICTS[a].contains(&b),
         // The locks of scopes (a whole schema, the server): those that intend to change something
         // below do not exclude each other.
@@ -360,7 +371,7 @@ fn has_priority(mode: &str, other: &str) -> bool {
 }
 
 /// The connections that `SHOW ENGINE INNODB STATUS` of MariaDB shows in a lock wait.
-fn lock_waits_of_status(status: &str) -> Vec<i64> {
+fn parse_status_lock_waits(status: &str) -> Vec<i64> {
     // The report of the latest deadlock comes before, and looks the same.
     let list = status.split_once("LIST OF TRANSACTIONS FOR EACH SESSION:");
     let mut waits = Vec::new();
@@ -379,7 +390,7 @@ fn lock_waits_of_status(status: &str) -> Vec<i64> {
     waits
 }
 
-fn ints(reply: &Reply) -> Vec<i64> {
+fn ints(reply: &QueryResult) -> Vec<i64> {
     reply
         .rows
         .iter()
@@ -392,7 +403,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conflicts_are_mutual() {
+    fn conflicts_are_symmetric() {
         for a in [
             "SHARED_READ",
             "SHARED_WRITE",
@@ -418,12 +429,12 @@ mod tests {
     }
 
     #[test]
-    fn only_present_transactions_wait() {
+    fn deadlock_report_is_not_counted_as_a_wait() {
         let status = "LATEST DETECTED DEADLOCK\n---TRANSACTION 1, ACTIVE\nLOCK WAIT 2 lock struct(s)\n\
             MariaDB thread id 9, OS thread handle 1, query id 1\n\
             LIST OF TRANSACTIONS FOR EACH SESSION:\n---TRANSACTION 3, ACTIVE 1 sec\n\
             LOCK WAIT 2 lock struct(s), heap size 1\nMariaDB thread id 4, OS thread handle 1\n\
             ---TRANSACTION 2, ACTIVE 1 sec\n2 lock struct(s)\nMariaDB thread id 3, OS thread handle 2\n";
-        assert_eq!(lock_waits_of_status(status), [4]);
+        assert_eq!(parse_status_lock_waits(status), [4]);
     }
 }

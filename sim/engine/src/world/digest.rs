@@ -20,24 +20,24 @@ pub struct Renaming {
 
 thread_local! {
     /// Whether digests rename; they are made in one place, deep below who decides it.
-    static RENAMES: Cell<bool> = const { Cell::new(false) };
+    static IS_RENAMING: Cell<bool> = const { Cell::new(false) };
     static RENAMING: RefCell<Renaming> = RefCell::default();
     /// The instant from which digests count.
     static ORIGIN: Cell<i64> = const { Cell::new(0) };
 }
 
 /// As long as it lives, digests take instants relative to another one.
-pub(super) struct Relative;
+pub(super) struct RelativeTimeGuard;
 
-impl Relative {
+impl RelativeTimeGuard {
     #[inline]
-    pub(super) fn to(micros: i64) -> Relative {
+    pub(super) fn new(micros: i64) -> RelativeTimeGuard {
         ORIGIN.set(micros);
-        Relative
+        RelativeTimeGuard
     }
 }
 
-impl Drop for Relative {
+impl Drop for RelativeTimeGuard {
     #[inline]
     fn drop(&mut self) {
         ORIGIN.set(0);
@@ -47,18 +47,18 @@ impl Drop for Relative {
 impl Renaming {
     /// Whether a renaming is at work.
     pub fn is_active() -> bool {
-        RENAMES.get()
+        IS_RENAMING.get()
     }
 
     /// Runs `digest`; whatever is digested in it is renamed.
-    pub fn within<R>(&self, digest: impl FnOnce() -> R) -> R {
+    pub fn apply<R>(&self, digest: impl FnOnce() -> R) -> R {
         RENAMING.with_borrow_mut(|renaming| {
             renaming.sessions.clone_from(&self.sessions);
             renaming.texts.clone_from(&self.texts);
         });
-        RENAMES.set(true);
+        IS_RENAMING.set(true);
         let result = digest();
-        RENAMES.set(false);
+        IS_RENAMING.set(false);
         result
     }
 
@@ -109,7 +109,7 @@ impl Digest {
     /// Adds an instant in microseconds, relative to now where it does not matter what time it is.
     /// Infinity is the same at any time.
     #[inline]
-    pub fn instant(&mut self, micros: i64) {
+    pub fn timestamp(&mut self, micros: i64) {
         let is_far = micros == i64::MAX || micros == i64::MIN;
         let origin = if is_far { 0 } else { Digest::origin() };
         self.word(micros.wrapping_sub(origin) as u64);
@@ -147,7 +147,7 @@ impl Hasher for Digest {
 
     #[inline]
     fn write(&mut self, bytes: &[u8]) {
-        if RENAMES.get() {
+        if IS_RENAMING.get() {
             let other = RENAMING.with_borrow(|renaming| {
                 let mut texts = renaming.texts.iter();
                 let found = texts.find(|(text, _)| text.as_bytes() == bytes);
@@ -182,12 +182,12 @@ impl Hasher for Digest {
     fn write_u128(&mut self, x: u128) {
         if x >> 8 == SessionId::HASH_MARK >> 8 {
             let session = x as u8;
-            self.word(u64::from(match RENAMES.get() {
+            self.word(u64::from(match IS_RENAMING.get() {
                 true => RENAMING.with_borrow(|renaming| renaming.session(session)),
                 false => session,
             }));
-        } else if x >> 64 == Value::INSTANT_MARK >> 64 {
-            self.instant(x as i64);
+        } else if x >> 64 == Value::TIMESTAMP_HASH_MARK >> 64 {
+            self.timestamp(x as i64);
         } else {
             self.wide(x);
         }
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_differ_in_both_halves() {
+    fn similar_inputs_differ_in_both_halves() {
         let mut seen = std::collections::BTreeSet::new();
         for i in 0..10_000u64 {
             for digest in [of(i), of((i, 0u64)), of((0u64, i, 1u8)), of(i.to_string())] {
@@ -263,16 +263,16 @@ mod tests {
             texts: vec![("x".into(), "y".into())],
         };
         assert_ne!(state(0, 1, "x"), state(1, 0, "y"));
-        let renamed = renaming.within(|| state(0, 1, "x"));
+        let renamed = renaming.apply(|| state(0, 1, "x"));
         assert_eq!(renamed, state(1, 0, "y"));
-        assert_eq!(renaming.within(|| of(0u8)), of(0u8));
+        assert_eq!(renaming.apply(|| of(0u8)), of(0u8));
     }
 
     #[test]
-    fn instants_are_relative_and_infinity_is_not() {
+    fn timestamps_are_relative_except_infinity() {
         let state = |t: i64| of((Value::TimestampTz(t), 7u8, Value::Timestamp(i64::MAX)));
         let relative = |origin: i64, t: i64| {
-            let _relative = Relative::to(origin);
+            let _relative = RelativeTimeGuard::new(origin);
             state(t)
         };
         assert_ne!(state(10), state(20));
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn the_outcome_is_stable() {
+    fn digest_is_stable() {
         // Fingerprints are compared within a run only, but they decide hash-table order nowhere
         // and must be equal in debug and release builds.
         assert_eq!(of((1u8, -1i64, "row")), of((1u8, -1i64, "row")));

@@ -4,13 +4,13 @@ use crate::database::Footprint;
 
 /// Collects the 64-bit names that a step touches. Off, it costs one branch a touch.
 #[derive(Clone, Debug, Default)]
-pub struct Recorder {
+pub struct FootprintRecorder {
     on: bool,
     reads: Vec<u64>,
     writes: Vec<u64>,
 }
 
-impl Recorder {
+impl FootprintRecorder {
     /// Starts with nothing recorded.
     pub fn begin(&mut self) {
         self.on = true;
@@ -19,7 +19,7 @@ impl Recorder {
     }
 
     /// Stops recording.
-    pub fn off(&mut self) {
+    pub fn stop(&mut self) {
         self.on = false;
         self.reads.clear();
         self.writes.clear();

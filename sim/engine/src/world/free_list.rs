@@ -3,32 +3,32 @@
 use std::rc::Rc;
 
 /// More than so many are given back to the allocator.
-const MOST: usize = 64;
+const MAX_LEN: usize = 64;
 
 /// Objects that nobody has any more, to be written over.
 #[derive(Debug)]
-pub(super) struct Spare<O>(Vec<Rc<O>>);
+pub(super) struct FreeList<O>(Vec<Rc<O>>);
 
-impl<O> Default for Spare<O> {
+impl<O> Default for FreeList<O> {
     fn default() -> Self {
-        Spare(Vec::new())
+        FreeList(Vec::new())
     }
 }
 
 /// A copy has none: what is shared cannot be written over.
-impl<O> Clone for Spare<O> {
+impl<O> Clone for FreeList<O> {
     fn clone(&self) -> Self {
-        Spare::default()
+        FreeList::default()
     }
 }
 
-impl<O: Clone> Spare<O> {
+impl<O: Clone> FreeList<O> {
     /// Takes an object that is not needed any more.
     #[inline]
-    pub(super) fn keep(&mut self, object: Option<Rc<O>>) {
+    pub(super) fn recycle(&mut self, object: Option<Rc<O>>) {
         if let Some(object) = object
             && Rc::strong_count(&object) == 1
-            && self.0.len() < MOST
+            && self.0.len() < MAX_LEN
         {
             self.0.push(object);
         }
@@ -36,7 +36,7 @@ impl<O: Clone> Spare<O> {
 
     /// As `Rc::new(make())`.
     #[inline]
-    pub(super) fn place(&mut self, make: impl FnOnce() -> O) -> Rc<O> {
+    pub(super) fn allocate(&mut self, make: impl FnOnce() -> O) -> Rc<O> {
         let Some(mut spare) = self.0.pop() else {
             return Rc::new(make());
         };
@@ -47,6 +47,6 @@ impl<O: Clone> Spare<O> {
     /// Replaces an object by a copy that nobody else has.
     #[cold]
     pub(super) fn unshare(&mut self, object: &mut Rc<O>) {
-        *object = self.place(|| O::clone(object));
+        *object = self.allocate(|| O::clone(object));
     }
 }

@@ -33,11 +33,11 @@ use std::rc::Rc;
 
 use rustc_hash::FxHashMap;
 
-use self::digest::Relative;
+use self::digest::RelativeTimeGuard;
 pub use self::digest::{Digest, Renaming};
-pub use self::footprint::Recorder;
-use self::free_list::Spare;
-use crate::database::{Mark, Matters};
+pub use self::footprint::FootprintRecorder;
+use self::free_list::FreeList;
+use crate::database::{Abstraction, Mark};
 use crate::trace::Tracer;
 
 /// A typed object of a world.
@@ -50,7 +50,7 @@ pub trait Object: Clone + Debug {
 
     /// A small number that only this key has, if it has one: then its object is found without hashing.
     #[inline]
-    fn number_of(_key: &Self::Key) -> Option<usize> {
+    fn dense_index(_key: &Self::Key) -> Option<usize> {
         None
     }
 
@@ -59,7 +59,7 @@ pub trait Object: Clone + Debug {
 
     /// Whether the digest has the number or the name of a session in it. Only a mistake in saying no
     /// does harm.
-    fn names_sessions(&self, world: &World<Self>) -> bool {
+    fn references_sessions(&self, world: &World<Self>) -> bool {
         let _ = world;
         true
     }
@@ -71,7 +71,7 @@ pub trait Object: Clone + Debug {
     }
 
     /// Whether the digest has a time in it. Only a mistake in saying no does harm.
-    fn has_times(&self, world: &World<Self>) -> bool {
+    fn has_timestamps(&self, world: &World<Self>) -> bool {
         let _ = world;
         true
     }
@@ -82,7 +82,7 @@ pub trait Object: Clone + Debug {
 pub struct Slot(pub u32);
 
 #[derive(Clone, Debug)]
-struct Place<O: Object> {
+struct SlotEntry<O: Object> {
     object: Option<Rc<O>>,
     key: Option<O::Key>,
     digest: u128,
@@ -91,7 +91,7 @@ struct Place<O: Object> {
     logged: u64,
 }
 
-impl<O: Object> Place<O> {
+impl<O: Object> SlotEntry<O> {
     /// The first touch since a mark or a fingerprint; most are not.
     #[cold]
     fn touch(&mut self, slot: Slot, epoch: u64, log: &mut Vec<Undo<O>>, dirty: &mut Vec<Slot>) {
@@ -130,16 +130,16 @@ fn used_after_removal(slot: Slot) -> ! {
 }
 
 /// More renamed digests than this are not kept.
-const RENAMED_MAX: usize = 1 << 20;
+const MAX_RENAMED_DIGESTS: usize = 1 << 20;
 
 /// The objects of one server.
 #[derive(Clone, Debug)]
 pub struct World<O: Object> {
-    places: Vec<Place<O>>,
+    entries: Vec<SlotEntry<O>>,
     free: Vec<Slot>,
-    spare: Spare<O>,
+    recycled: FreeList<O>,
     /// Where objects are whose keys have numbers, by number.
-    numbered: Vec<Option<Slot>>,
+    dense_slots: Vec<Option<Slot>>,
     /// Where the others are.
     index: FxHashMap<O::Key, Slot>,
     counters: O::Counters,
@@ -157,14 +157,14 @@ pub struct World<O: Object> {
     hides_order: bool,
     ordered: Vec<u32>,
     /// How often digests have begun to follow other rules.
-    rules: u32,
+    rules_version: u32,
     /// What the time counts for, and whether somebody has seen it.
-    clock: Matters,
-    clock_seen: bool,
+    clock_abstraction: Abstraction,
+    clock_observed: bool,
     /// What digests become under renamings: follows from both, so it is remembered.
     renamed: FxHashMap<(u128, u32), u128>,
     /// The footprint of the current step.
-    pub footprint: Recorder,
+    pub footprint: FootprintRecorder,
     /// What the current step does, row by row, if somebody wants to know.
     pub trace: Tracer,
 }
@@ -172,10 +172,10 @@ pub struct World<O: Object> {
 impl<O: Object> Default for World<O> {
     fn default() -> Self {
         World {
-            places: Vec::new(),
+            entries: Vec::new(),
             free: Vec::new(),
-            spare: Spare::default(),
-            numbered: Vec::new(),
+            recycled: FreeList::default(),
+            dense_slots: Vec::new(),
             index: FxHashMap::default(),
             counters: O::Counters::default(),
             counters_logged: 0,
@@ -186,11 +186,11 @@ impl<O: Object> Default for World<O> {
             exact: None,
             hides_order: false,
             ordered: Vec::new(),
-            rules: 0,
-            clock: Matters::Always,
-            clock_seen: false,
+            rules_version: 0,
+            clock_abstraction: Abstraction::Exact,
+            clock_observed: false,
             renamed: FxHashMap::default(),
-            footprint: Recorder::default(),
+            footprint: FootprintRecorder::default(),
             trace: Tracer::default(),
         }
     }
@@ -208,7 +208,7 @@ impl<O: Object> World<O> {
     /// If the slot is empty: a reference outlived its object.
     #[inline(always)]
     pub fn read(&self, slot: Slot) -> &O {
-        match &self.places[slot.0 as usize].object {
+        match &self.entries[slot.0 as usize].object {
             Some(object) => object,
             None => used_after_removal(slot),
         }
@@ -220,7 +220,7 @@ impl<O: Object> World<O> {
     /// If the slot is empty.
     #[inline]
     pub fn share(&self, slot: Slot) -> Rc<O> {
-        match &self.places[slot.0 as usize].object {
+        match &self.entries[slot.0 as usize].object {
             Some(object) => Rc::clone(object),
             None => used_after_removal(slot),
         }
@@ -229,8 +229,8 @@ impl<O: Object> World<O> {
     /// The slot of the object called `key`.
     #[inline(always)]
     pub fn find(&self, key: O::Key) -> Option<Slot> {
-        match O::number_of(&key) {
-            Some(number) => self.numbered.get(number).copied().flatten(),
+        match O::dense_index(&key) {
+            Some(number) => self.dense_slots.get(number).copied().flatten(),
             None if self.index.is_empty() => None,
             None => self.find_hashed(key),
         }
@@ -243,12 +243,12 @@ impl<O: Object> World<O> {
     }
 
     /// Enters the slot of the object called `key`, or strikes it out; gives the one that was there.
-    fn enter(&mut self, key: O::Key, slot: Option<Slot>) -> Option<Slot> {
-        if let Some(number) = O::number_of(&key) {
-            if self.numbered.len() <= number {
-                self.numbered.resize(number + 1, None);
+    fn set_index_entry(&mut self, key: O::Key, slot: Option<Slot>) -> Option<Slot> {
+        if let Some(number) = O::dense_index(&key) {
+            if self.dense_slots.len() <= number {
+                self.dense_slots.resize(number + 1, None);
             }
-            return std::mem::replace(&mut self.numbered[number], slot);
+            return std::mem::replace(&mut self.dense_slots[number], slot);
         }
         match slot {
             Some(slot) => self.index.insert(key, slot),
@@ -259,7 +259,7 @@ impl<O: Object> World<O> {
     /// Whether the slot has an object (not necessarily the one that it had before).
     #[inline]
     pub fn is_present(&self, slot: Slot) -> bool {
-        self.places[slot.0 as usize].object.is_some()
+        self.entries[slot.0 as usize].object.is_some()
     }
 
     /// The object in `slot`, to be changed.
@@ -268,7 +268,7 @@ impl<O: Object> World<O> {
     /// If the slot is empty.
     #[inline(always)]
     pub fn write(&mut self, slot: Slot) -> &mut O {
-        let place = &mut self.places[slot.0 as usize];
+        let place = &mut self.entries[slot.0 as usize];
         if place.logged != self.epoch.get() || !place.dirty {
             place.touch(slot, self.epoch.get(), &mut self.log, &mut self.dirty);
         }
@@ -276,7 +276,7 @@ impl<O: Object> World<O> {
             used_after_removal(slot)
         };
         if Rc::strong_count(object) != 1 {
-            self.spare.unshare(object);
+            self.recycled.unshare(object);
         }
         Rc::get_mut(object).expect("nobody else has the copy")
     }
@@ -287,17 +287,17 @@ impl<O: Object> World<O> {
     /// If the slot is empty.
     #[inline(always)]
     pub fn touch(&mut self, slot: Slot) {
-        let place = &mut self.places[slot.0 as usize];
+        let place = &mut self.entries[slot.0 as usize];
         if place.logged != self.epoch.get() || !place.dirty {
             place.touch(slot, self.epoch.get(), &mut self.log, &mut self.dirty);
         }
     }
 
     /// Says so of each object for which `which` says yes.
-    pub fn touch_where(&mut self, which: impl Fn(&O, &Self) -> bool) {
-        for at in 0..self.places.len() {
-            let object = self.places[at].object.as_deref();
-            if object.is_some_and(|object| which(object, self)) {
+    pub fn touch_where(&mut self, predicate: impl Fn(&O, &Self) -> bool) {
+        for at in 0..self.entries.len() {
+            let object = self.entries[at].object.as_deref();
+            if object.is_some_and(|object| predicate(object, self)) {
                 self.touch(Slot(at as u32));
             }
         }
@@ -310,17 +310,17 @@ impl<O: Object> World<O> {
     #[inline]
     pub fn create(&mut self, key: Option<O::Key>, object: O) -> Slot {
         let slot = self.free.pop().unwrap_or_else(|| {
-            self.places.push(Place {
+            self.entries.push(SlotEntry {
                 object: None,
                 key: None,
                 digest: 0,
                 dirty: false,
                 logged: 0,
             });
-            Slot(u32::try_from(self.places.len() - 1).expect("fewer than 2^32 objects"))
+            Slot(u32::try_from(self.entries.len() - 1).expect("fewer than 2^32 objects"))
         });
-        let place = &mut self.places[slot.0 as usize];
-        place.object = Some(self.spare.place(|| object));
+        let place = &mut self.entries[slot.0 as usize];
+        place.object = Some(self.recycled.allocate(|| object));
         place.key = key;
         place.logged = self.epoch.get();
         debug_assert_eq!(place.digest, 0);
@@ -329,7 +329,7 @@ impl<O: Object> World<O> {
             self.dirty.push(slot);
         }
         if let Some(key) = key {
-            let old = self.enter(key, Some(slot));
+            let old = self.set_index_entry(key, Some(slot));
             assert!(old.is_none(), "{key:?} is created twice");
         }
         self.log.push(Undo::Create(slot));
@@ -341,7 +341,7 @@ impl<O: Object> World<O> {
     /// # Panics
     /// If the slot is empty.
     pub fn remove(&mut self, slot: Slot) {
-        let place = &mut self.places[slot.0 as usize];
+        let place = &mut self.entries[slot.0 as usize];
         let Some(object) = place.object.take() else {
             panic!("{slot:?} is removed twice")
         };
@@ -353,7 +353,7 @@ impl<O: Object> World<O> {
         place.dirty = false;
         place.logged = 0;
         if let Some(key) = key {
-            self.enter(key, None);
+            self.set_index_entry(key, None);
         }
         self.free.push(slot);
     }
@@ -394,28 +394,28 @@ impl<O: Object> World<O> {
         while self.log.len() > mark.0 {
             match self.log.pop() {
                 Some(Undo::Write(slot, object, digest, dirty)) => {
-                    self.put_back(slot, object, digest, dirty);
+                    self.restore(slot, object, digest, dirty);
                 }
-                Some(Undo::Create(slot)) => self.uncreate(slot),
+                Some(Undo::Create(slot)) => self.undo_create(slot),
                 Some(Undo::Remove(slot, object, key, digest, dirty)) => {
                     let free = self.free.pop();
                     debug_assert_eq!(free, Some(slot));
-                    self.put_back(slot, object, digest, dirty);
-                    self.places[slot.0 as usize].key = key;
+                    self.restore(slot, object, digest, dirty);
+                    self.entries[slot.0 as usize].key = key;
                     if let Some(key) = key {
-                        self.enter(key, Some(slot));
+                        self.set_index_entry(key, Some(slot));
                     }
                 }
                 Some(Undo::Counters(counters)) => {
                     self.counters = counters;
-                    self.soil_counting();
+                    self.invalidate_counters_digest();
                 }
                 None => unreachable!("the length was checked"),
             }
         }
         // Only fingerprints empty this list, and random runs may never ask for one.
-        if self.dirty.len() > 8 * self.places.len() {
-            let dirty = (0..).zip(&self.places).filter(|(_, place)| place.dirty);
+        if self.dirty.len() > 8 * self.entries.len() {
+            let dirty = (0..).zip(&self.entries).filter(|(_, place)| place.dirty);
             self.dirty = dirty.map(|(at, _)| Slot(at)).collect();
         }
         // What was logged in the undone epoch must be logged again.
@@ -423,19 +423,19 @@ impl<O: Object> World<O> {
     }
 
     /// The object that counts the counters is to be digested again.
-    fn soil_counting(&mut self) {
+    fn invalidate_counters_digest(&mut self) {
         if let Some(slot) = self.exact
-            && !std::mem::replace(&mut self.places[slot.0 as usize].dirty, true)
+            && !std::mem::replace(&mut self.entries[slot.0 as usize].dirty, true)
         {
             self.dirty.push(slot);
         }
     }
 
     #[inline]
-    fn put_back(&mut self, slot: Slot, object: Rc<O>, digest: u128, dirty: bool) {
-        let place = &mut self.places[slot.0 as usize];
+    fn restore(&mut self, slot: Slot, object: Rc<O>, digest: u128, dirty: bool) {
+        let place = &mut self.entries[slot.0 as usize];
         self.sum = self.sum.wrapping_sub(place.digest).wrapping_add(digest);
-        self.spare.keep(place.object.replace(object));
+        self.recycled.recycle(place.object.replace(object));
         place.digest = digest;
         place.logged = 0;
         if dirty && !place.dirty {
@@ -444,15 +444,15 @@ impl<O: Object> World<O> {
         place.dirty = dirty;
     }
 
-    fn uncreate(&mut self, slot: Slot) {
-        let place = &mut self.places[slot.0 as usize];
+    fn undo_create(&mut self, slot: Slot) {
+        let place = &mut self.entries[slot.0 as usize];
         self.sum = self.sum.wrapping_sub(place.digest);
-        self.spare.keep(place.object.take());
+        self.recycled.recycle(place.object.take());
         place.digest = 0;
         place.dirty = false;
         place.logged = 0;
         if let Some(key) = place.key.take() {
-            self.enter(key, None);
+            self.set_index_entry(key, None);
         }
         self.free.push(slot);
     }
@@ -468,16 +468,16 @@ impl<O: Object> World<O> {
     /// after are not to be compared.
     pub fn set_exact(&mut self, counting: Slot) {
         if self.exact.replace(counting).is_none() {
-            self.soil_all();
+            self.invalidate_all_digests();
         }
     }
 
     /// Leaves the order of rows out of digests, or takes it in again. Not undone: fingerprints taken
     /// before and after are not to be compared.
-    pub fn hide_order(&mut self, hides: bool) {
+    pub fn set_hide_row_order(&mut self, hides: bool) {
         if self.hides_order != hides {
             self.hides_order = hides;
-            self.soil_all();
+            self.invalidate_all_digests();
         }
     }
 
@@ -488,90 +488,90 @@ impl<O: Object> World<O> {
     }
 
     /// Some program has seen the order of the rows of a table. Not undone.
-    pub fn show_order_of(&mut self, table: u32) {
+    pub fn mark_order_observed(&mut self, table: u32) {
         if !self.ordered.contains(&table) {
             self.ordered.push(table);
             if self.hides_order {
-                self.soil_all();
+                self.invalidate_all_digests();
             }
         }
     }
 
     /// How many tables there are of which the order of rows was seen.
-    pub fn orders_seen(&self) -> usize {
+    pub fn observed_order_count(&self) -> usize {
         self.ordered.len()
     }
 
     /// How often fingerprints have begun to follow other rules: those taken before and after are not to be
     /// compared.
-    pub fn rules(&self) -> u32 {
-        self.rules
+    pub fn rules_version(&self) -> u32 {
+        self.rules_version
     }
 
     /// Sets what the time counts for: where it does not, digests take times relative to now. Not undone:
     /// fingerprints taken before and after are not to be compared.
-    pub fn set_clock(&mut self, clock: Matters) {
-        let before = self.hides_clock();
-        self.clock = clock;
-        if self.hides_clock() != before {
-            self.soil_all();
+    pub fn set_clock_abstraction(&mut self, clock: Abstraction) {
+        let before = self.uses_relative_time();
+        self.clock_abstraction = clock;
+        if self.uses_relative_time() != before {
+            self.invalidate_all_digests();
         }
     }
 
     /// See [`set_clock`](Self::set_clock).
     #[inline]
-    pub fn clock(&self) -> Matters {
-        self.clock
+    pub fn clock_abstraction(&self) -> Abstraction {
+        self.clock_abstraction
     }
 
     /// Whether digests take times relative to now at present.
     #[inline]
-    pub fn hides_clock(&self) -> bool {
-        match self.clock {
-            Matters::Always | Matters::Watched => false,
-            Matters::IfSeen => !self.clock_seen && self.exact.is_none(),
-            Matters::Never => true,
+    pub fn uses_relative_time(&self) -> bool {
+        match self.clock_abstraction {
+            Abstraction::Exact | Abstraction::ExactTracked => false,
+            Abstraction::UntilObserved => !self.clock_observed && self.exact.is_none(),
+            Abstraction::AlwaysUnsound => true,
         }
     }
 
     /// Some program has seen what time it is. Not undone.
-    pub fn show_clock(&mut self) {
-        let before = self.hides_clock();
-        self.clock_seen = true;
-        if self.hides_clock() != before {
-            self.soil_all();
+    pub fn mark_clock_observed(&mut self) {
+        let before = self.uses_relative_time();
+        self.clock_observed = true;
+        if self.uses_relative_time() != before {
+            self.invalidate_all_digests();
         }
     }
 
     /// Whether some program has seen what time it is.
-    pub fn is_clock_seen(&self) -> bool {
-        self.clock_seen
+    pub fn is_clock_observed(&self) -> bool {
+        self.clock_observed
     }
 
     /// The clock goes on: what has times in it is to be digested again where they are relative.
-    pub fn clock_moves(&mut self) {
-        if self.hides_clock() {
-            self.touch_where(O::has_times);
+    pub fn on_clock_advance(&mut self) {
+        if self.uses_relative_time() {
+            self.touch_where(O::has_timestamps);
         }
     }
 
     /// As long as this lives, digests are relative to now if they are to be.
     #[inline]
-    fn relative(&self) -> Option<Relative> {
-        self.hides_clock()
-            .then(|| Relative::to(O::now_micros(self)))
+    fn relative_time_guard(&self) -> Option<RelativeTimeGuard> {
+        self.uses_relative_time()
+            .then(|| RelativeTimeGuard::new(O::now_micros(self)))
     }
 
     /// Every object is to be digested again.
-    fn soil_all(&mut self) {
-        self.rules += 1;
+    fn invalidate_all_digests(&mut self) {
+        self.rules_version += 1;
         self.renamed.clear();
         for entry in &mut self.log {
             if let Undo::Write(_, _, _, dirty) | Undo::Remove(_, _, _, _, dirty) = entry {
                 *dirty = true;
             }
         }
-        for (at, place) in self.places.iter_mut().enumerate() {
+        for (at, place) in self.entries.iter_mut().enumerate() {
             if place.object.is_some() && !std::mem::replace(&mut place.dirty, true) {
                 self.dirty.push(Slot(at as u32));
             }
@@ -579,16 +579,16 @@ impl<O: Object> World<O> {
     }
 
     /// Forgets how to undo; frees the memory that this takes. Marks taken before become invalid.
-    pub fn forget_undo(&mut self) {
+    pub fn clear_undo_log(&mut self) {
         self.log.clear();
         self.epoch.set(self.epoch.get() + 1);
     }
 
     /// The canonical fingerprint of all objects.
     pub fn fingerprint(&mut self) -> u128 {
-        let _relative = self.relative();
+        let _relative = self.relative_time_guard();
         while let Some(slot) = self.dirty.pop() {
-            let place = &self.places[slot.0 as usize];
+            let place = &self.entries[slot.0 as usize];
             if !place.dirty {
                 continue;
             }
@@ -596,26 +596,30 @@ impl<O: Object> World<O> {
                 Some(object) => object.digest(self).unwrap_or(0),
                 None => 0,
             };
-            let place = &mut self.places[slot.0 as usize];
+            let place = &mut self.entries[slot.0 as usize];
             self.sum = self.sum.wrapping_sub(place.digest).wrapping_add(digest);
             place.digest = digest;
             place.dirty = false;
         }
-        debug_assert!(self.stale().is_none(), "stale digest: {:?}", self.stale());
+        debug_assert!(
+            self.find_stale().is_none(),
+            "stale digest: {:?}",
+            self.find_stale()
+        );
         self.sum
     }
 
     /// What the fingerprint would be if sessions had other numbers.
     pub fn fingerprint_renamed(&mut self, renaming: &Renaming) -> u128 {
         let mut sum = self.fingerprint();
-        for at in 0..self.places.len() {
-            let place = &self.places[at];
+        for at in 0..self.entries.len() {
+            let place = &self.entries[at];
             let digest = place.digest;
             if digest != 0
                 && place
                     .object
                     .as_deref()
-                    .is_some_and(|o| o.names_sessions(self))
+                    .is_some_and(|o| o.references_sessions(self))
             {
                 let renamed = self.digest_renamed(Slot(at as u32), renaming);
                 sum = sum.wrapping_sub(digest).wrapping_add(renamed);
@@ -630,21 +634,21 @@ impl<O: Object> World<O> {
     /// # Panics
     /// If the slot is empty.
     pub fn digest_renamed(&mut self, slot: Slot, renaming: &Renaming) -> u128 {
-        let _relative = self.relative();
-        let key = (self.places[slot.0 as usize].digest, renaming.number);
+        let _relative = self.relative_time_guard();
+        let key = (self.entries[slot.0 as usize].digest, renaming.number);
         if renaming.number != 0
             && let Some(known) = self.renamed.get(&key)
         {
             debug_assert_eq!(
                 *known,
-                renaming.within(|| self.read(slot).digest(self).unwrap_or(0)),
+                renaming.apply(|| self.read(slot).digest(self).unwrap_or(0)),
                 "a digest that is remembered is another one now"
             );
             return *known;
         }
-        let renamed = renaming.within(|| self.read(slot).digest(self).unwrap_or(0));
+        let renamed = renaming.apply(|| self.read(slot).digest(self).unwrap_or(0));
         if renaming.number != 0 {
-            if self.renamed.len() >= RENAMED_MAX {
+            if self.renamed.len() >= MAX_RENAMED_DIGESTS {
                 self.renamed.clear();
             }
             self.renamed.insert(key, renamed);
@@ -653,8 +657,8 @@ impl<O: Object> World<O> {
     }
 
     /// An object that carries another digest than it should: somebody forgot to touch it.
-    fn stale(&self) -> Option<&O> {
-        let places = self.places.iter().filter(|place| !place.dirty);
+    fn find_stale(&self) -> Option<&O> {
+        let places = self.entries.iter().filter(|place| !place.dirty);
         let mut objects = places.filter_map(|place| Some((place.object.as_deref()?, place.digest)));
         let stale = objects.find(|(object, kept)| object.digest(self).unwrap_or(0) != *kept);
         stale.map(|(object, _)| object)
@@ -662,15 +666,15 @@ impl<O: Object> World<O> {
 
     /// The same fingerprint, computed without any digest that is kept. For tests.
     pub fn fingerprint_from_scratch(&self) -> u128 {
-        let _relative = self.relative();
+        let _relative = self.relative_time_guard();
         self.objects()
             .filter_map(|(_, object)| object.digest(self))
             .fold(0, u128::wrapping_add)
     }
 
     /// The digest of each object, and the object for a person.
-    pub fn parts(&self) -> Vec<(u128, String)> {
-        let _relative = self.relative();
+    pub fn fingerprint_parts(&self) -> Vec<(u128, String)> {
+        let _relative = self.relative_time_guard();
         let digested = self.objects().filter_map(|(_, object)| {
             let digest = object.digest(self)?;
             Some((digest, format!("{object:?}")))
@@ -680,7 +684,7 @@ impl<O: Object> World<O> {
 
     /// Every object, in slot order (which is deterministic, not canonical).
     pub fn objects(&self) -> impl Iterator<Item = (Slot, &O)> {
-        self.places.iter().enumerate().filter_map(|(i, place)| {
+        self.entries.iter().enumerate().filter_map(|(i, place)| {
             let object = place.object.as_deref()?;
             Some((Slot(i as u32), object))
         })
@@ -701,7 +705,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_without_fingerprints_take_no_more_and_more_memory() {
+    fn dirty_list_is_bounded_without_fingerprints() {
         let mut world = World::<u32>::new();
         let kept = world.create(None, 7);
         let start = world.mark();
@@ -715,7 +719,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_undone_stays_as_it_is_for_whoever_shares_it() {
+    fn shared_objects_survive_undo() {
         let mut world = World::<u32>::new();
         let slots = [1, 2].map(|n| world.create(None, n));
         let start = world.mark();

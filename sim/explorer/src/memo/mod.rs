@@ -24,25 +24,25 @@ use rowlock_engine::database::Reduce;
 use rowlock_model::schedule::{Granularity, SessionId};
 use rowlock_model::{DbError, Dialect, Isolation, Row, Value};
 
-use self::server::{Act, Outcome, Server, all_of};
+use self::server::{LazyServer, Operation, Outcome, union_footprints};
 use rowlock_engine::database::{
-    Answer, Database, Footprint, Internal, Mark, Matters, Memory, Pause, Progress, Renaming,
-    Request, StatementId, Submitted, Wait,
+    Abstraction, Database, Footprint, Mark, MemoMode, Pause, Progress, Renaming, Request, Response,
+    ServerEvent, StatementId, SubmitResult, Wait,
 };
-use rowlock_engine::trace::{Chance, Tracer};
+use rowlock_engine::trace::{Tracer, VolatileInputs};
 
 /// A server that remembers what it did in which state, while [`Database::remember`] says so.
 #[derive(Clone, Debug)]
-pub struct Remembering(RefCell<Server>);
+pub struct Memoized(RefCell<LazyServer>);
 
-impl Remembering {
+impl Memoized {
     /// This server, which remembers nothing yet.
-    pub fn new(db: BoxedEngine) -> Remembering {
-        Remembering(RefCell::new(Server::new(db)))
+    pub fn new(db: BoxedEngine) -> Memoized {
+        Memoized(RefCell::new(LazyServer::new(db)))
     }
 }
 
-impl Database for Remembering {
+impl Database for Memoized {
     fn dialect(&self) -> Dialect {
         self.0.borrow().db.dialect()
     }
@@ -54,9 +54,9 @@ impl Database for Remembering {
         session
     }
 
-    fn name_client(&mut self, session: SessionId, name: &str) {
+    fn set_client_name(&mut self, session: SessionId, name: &str) {
         let server = self.0.get_mut();
-        server.change(|db| db.name_client(session, name));
+        server.change(|db| db.set_client_name(session, name));
     }
 
     fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
@@ -69,7 +69,7 @@ impl Database for Remembering {
     fn prepare(&mut self, sql: &str) -> StatementId {
         let server = self.0.get_mut();
         let statement = server.db.prepare(sql);
-        if server.knows() {
+        if server.is_memoizing() {
             server.check_rules();
         }
         statement
@@ -80,28 +80,28 @@ impl Database for Remembering {
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
-        match self.submit_numbered(session, request) {
-            Submitted::Known(number) => Progress::Done(self.known_answer(number)),
-            Submitted::Other(progress) => progress,
+        match self.submit_interned(session, request) {
+            SubmitResult::Interned(number) => Progress::Done(self.interned_response(number)),
+            SubmitResult::Other(progress) => progress,
         }
     }
 
-    fn internal(&mut self, event: Internal) -> Progress {
+    fn apply_event(&mut self, event: ServerEvent) -> Progress {
         let server = self.0.get_mut();
         if !server.is_on() {
-            return server.db.internal(event);
+            return server.db.apply_event(event);
         }
-        match server.act(Act::Internal(event)) {
-            Outcome::Known(number) => Progress::Done(self.known_answer(number)),
+        match server.apply(Operation::ServerEvent(event)) {
+            Outcome::Interned(number) => Progress::Done(self.interned_response(number)),
             Outcome::Other(progress) => progress,
             Outcome::Nothing => unreachable!("an event comes to something"),
         }
     }
 
-    fn pending(&self, out: &mut Vec<Internal>) {
+    fn pending(&self, out: &mut Vec<ServerEvent>) {
         let server = &mut *self.0.borrow_mut();
-        match server.knows() {
-            true => out.extend_from_slice(&server.present().pending),
+        match server.is_memoizing() {
+            true => out.extend_from_slice(&server.current_state().pending),
             false => server.db.pending(out),
         }
     }
@@ -109,24 +109,24 @@ impl Database for Remembering {
     fn terminate(&mut self, session: SessionId) {
         let server = self.0.get_mut();
         match server.is_on() {
-            true => _ = server.act(Act::Terminate(session)),
+            true => _ = server.apply(Operation::Terminate(session)),
             false => server.db.terminate(session),
         }
     }
 
     fn is_busy(&self, session: SessionId) -> bool {
         let server = &mut *self.0.borrow_mut();
-        match server.knows() {
-            true => server.present().sessions[usize::from(session.0)][0],
+        match server.is_memoizing() {
+            true => server.current_state().sessions[usize::from(session.0)][0],
             false => server.db.is_busy(session),
         }
     }
 
-    fn is_gone(&self, session: SessionId) -> bool {
+    fn is_terminated(&self, session: SessionId) -> bool {
         let server = &mut *self.0.borrow_mut();
-        match server.knows() {
-            true => server.present().sessions[usize::from(session.0)][1],
-            false => server.db.is_gone(session),
+        match server.is_memoizing() {
+            true => server.current_state().sessions[usize::from(session.0)][1],
+            false => server.db.is_terminated(session),
         }
     }
 
@@ -144,8 +144,8 @@ impl Database for Remembering {
 
     fn now_micros(&self) -> i64 {
         let server = &mut *self.0.borrow_mut();
-        match server.knows() {
-            true => server.present().now_micros,
+        match server.is_memoizing() {
+            true => server.current_state().now_micros,
             false => server.db.now_micros(),
         }
     }
@@ -153,69 +153,73 @@ impl Database for Remembering {
     fn set_now_micros(&mut self, now_micros: i64) {
         let server = self.0.get_mut();
         match server.is_on() {
-            true => _ = server.act(Act::SetNow(now_micros)),
+            true => _ = server.apply(Operation::SetNow(now_micros)),
             false => server.db.set_now_micros(now_micros),
         }
     }
 
     fn deadlines(&self, out: &mut Vec<i64>) {
         let server = &mut *self.0.borrow_mut();
-        if !server.knows() {
+        if !server.is_memoizing() {
             return server.db.deadlines(out);
         }
-        if server.present().deadlines.is_none() {
+        if server.current_state().deadlines.is_none() {
             let mut deadlines = Vec::new();
             server.catch_up().deadlines(&mut deadlines);
-            server.present().deadlines = Some(deadlines.into());
+            server.current_state().deadlines = Some(deadlines.into());
         }
-        out.extend(server.present().deadlines.iter().flatten());
+        out.extend(server.current_state().deadlines.iter().flatten());
     }
 
     fn has_timeouts(&self, session: SessionId) -> bool {
         let server = &mut *self.0.borrow_mut();
-        match server.knows() {
-            true => server.present().sessions[usize::from(session.0)][2],
+        match server.is_memoizing() {
+            true => server.current_state().sessions[usize::from(session.0)][2],
             false => server.db.has_timeouts(session),
         }
     }
 }
 
-impl Configure for Remembering {
-    fn pool(&mut self, size: u8) -> Result<(), DbError> {
-        self.0.get_mut().rule(|db| db.pool(size))
+impl Configure for Memoized {
+    fn set_pool_size(&mut self, size: u8) -> Result<(), DbError> {
+        self.0.get_mut().configure(|db| db.set_pool_size(size))
     }
 
     fn pool_size(&self) -> u8 {
         self.0.borrow().db.pool_size()
     }
 
-    fn count_found_rows(&mut self, found_rows: bool) {
-        self.0.get_mut().rule(|db| db.count_found_rows(found_rows));
+    fn set_found_rows(&mut self, found_rows: bool) {
+        self.0
+            .get_mut()
+            .configure(|db| db.set_found_rows(found_rows));
     }
 
     fn counts_found_rows(&self) -> bool {
         self.0.borrow().db.counts_found_rows()
     }
 
-    fn keep_views(&mut self) {
-        self.0.get_mut().rule(|db| db.keep_views());
+    fn enable_system_views(&mut self) {
+        self.0.get_mut().configure(|db| db.enable_system_views());
     }
 
     fn set_granularity(&mut self, granularity: Granularity) -> Result<(), DbError> {
-        self.0.get_mut().rule(|db| db.set_granularity(granularity))
+        self.0
+            .get_mut()
+            .configure(|db| db.set_granularity(granularity))
     }
 }
 
-impl Audit for Remembering {
+impl Audit for Memoized {
     fn has_transaction(&self, session: SessionId) -> bool {
         self.0.borrow_mut().catch_up().has_transaction(session)
     }
 
-    fn leftovers(&self, session: SessionId) -> Vec<String> {
-        self.0.borrow_mut().catch_up().leftovers(session)
+    fn held_resources(&self, session: SessionId) -> Vec<String> {
+        self.0.borrow_mut().catch_up().held_resources(session)
     }
 
-    fn left_in_pool(&self) -> Vec<String> {
+    fn pool_held_resources(&self) -> Vec<String> {
         Vec::new()
     }
 
@@ -227,28 +231,31 @@ impl Audit for Remembering {
         self.0.get_mut().catch_up().tracer()
     }
 
-    fn repeat(&mut self, session: SessionId, chance: Chance) {
-        self.0.get_mut().catch_up().repeat(session, chance);
+    fn replay_inputs(&mut self, session: SessionId, volatile_inputs: VolatileInputs) {
+        self.0
+            .get_mut()
+            .catch_up()
+            .replay_inputs(session, volatile_inputs);
     }
 
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        self.0.get_mut().ask(query, args, false)
+        self.0.get_mut().query(query, args, false)
     }
 
-    fn find(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        self.0.get_mut().ask(query, args, true)
+    fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
+        self.0.get_mut().query(query, args, true)
     }
 
     fn committed_version(&self) -> u64 {
         let server = self.0.borrow();
-        match server.knows() {
+        match server.is_memoizing() {
             true => server.committed,
             false => server.db.committed_version(),
         }
     }
 }
 
-impl Backtrack for Remembering {
+impl Backtrack for Memoized {
     fn mark(&self) -> Mark {
         self.0.borrow().mark()
     }
@@ -259,21 +266,21 @@ impl Backtrack for Remembering {
 
     fn fingerprint(&mut self) -> u128 {
         let server = self.0.get_mut();
-        match server.knows() {
-            true => server.present().fingerprint,
+        match server.is_memoizing() {
+            true => server.current_state().fingerprint,
             false => server.db.fingerprint(),
         }
     }
 
-    fn parts(&self) -> Vec<(u128, String)> {
-        self.0.borrow_mut().catch_up().parts()
+    fn fingerprint_parts(&self) -> Vec<(u128, String)> {
+        self.0.borrow_mut().catch_up().fingerprint_parts()
     }
 
     fn object_kind(&self, name: u64) -> String {
         self.0.borrow().db.object_kind(name)
     }
 
-    fn numbering(&self) -> u64 {
+    fn next_object_ids(&self) -> u64 {
         0
     }
 
@@ -287,12 +294,12 @@ impl Backtrack for Remembering {
 
     fn begin_footprint(&mut self) {
         let server = self.0.get_mut();
-        if !server.knows() {
+        if !server.is_memoizing() {
             return server.db.begin_footprint();
         }
         server.recording = true;
-        server.touched.clear();
-        server.touched.extend(server.always.clone());
+        server.footprints.clear();
+        server.footprints.extend(server.base_footprint.clone());
     }
 
     fn end_footprint(&mut self) {
@@ -303,13 +310,13 @@ impl Backtrack for Remembering {
 
     fn footprint(&self) -> Footprint {
         let server = self.0.borrow();
-        if !server.knows() {
+        if !server.is_memoizing() {
             return server.db.footprint();
         }
-        match &server.touched[..] {
+        match &server.footprints[..] {
             [] => Footprint::default(),
             [one] => Footprint::clone(one),
-            all => all_of(all),
+            all => union_footprints(all),
         }
     }
 
@@ -318,95 +325,97 @@ impl Backtrack for Remembering {
     }
 }
 
-impl Reduce for Remembering {
-    fn footprints_are_shown(&self) -> bool {
-        self.0.borrow().db.footprints_are_shown()
+impl Reduce for Memoized {
+    fn has_verified_footprints(&self) -> bool {
+        self.0.borrow().db.has_verified_footprints()
     }
 
-    fn set_row_order(&mut self, order: Matters) {
-        self.0.get_mut().rule(|db| db.set_row_order(order));
+    fn set_row_order(&mut self, order: Abstraction) {
+        self.0.get_mut().configure(|db| db.set_row_order(order));
     }
 
-    fn row_order(&self) -> Matters {
+    fn row_order(&self) -> Abstraction {
         self.0.borrow().db.row_order()
     }
 
-    fn set_clock(&mut self, clock: Matters) {
-        self.0.get_mut().rule(|db| db.set_clock(clock));
+    fn set_clock_abstraction(&mut self, clock: Abstraction) {
+        self.0
+            .get_mut()
+            .configure(|db| db.set_clock_abstraction(clock));
     }
 
-    fn clock(&self) -> Matters {
-        self.0.borrow().db.clock()
+    fn clock_abstraction(&self) -> Abstraction {
+        self.0.borrow().db.clock_abstraction()
     }
 
-    fn show_clock(&mut self) {
-        self.0.get_mut().rule(|db| db.show_clock());
+    fn mark_clock_observed(&mut self) {
+        self.0.get_mut().configure(|db| db.mark_clock_observed());
     }
 
-    fn hides_clock(&self) -> bool {
-        self.0.borrow().db.hides_clock()
+    fn uses_relative_time(&self) -> bool {
+        self.0.borrow().db.uses_relative_time()
     }
 
     fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128> {
         let server = self.0.get_mut();
-        if !server.knows() || renaming.number == 0 {
+        if !server.is_memoizing() || renaming.number == 0 {
             return server.catch_up().fingerprint_renamed(renaming);
         }
-        let key = (server.state(), renaming.number);
-        if let Some(known) = server.known.renamed.get(&key) {
+        let key = (server.state_id(), renaming.number);
+        if let Some(known) = server.table.renamed.get(&key) {
             return *known;
         }
         let renamed = server.catch_up().fingerprint_renamed(renaming);
-        server.known.renamed.insert(key, renamed);
+        server.table.renamed.insert(key, renamed);
         renamed
     }
 
-    fn session_colour(&mut self, session: SessionId, alone: &Renaming) -> u128 {
+    fn session_color(&mut self, session: SessionId, single: &Renaming) -> u128 {
         let server = self.0.get_mut();
-        if !server.knows() || alone.number == 0 {
-            return server.catch_up().session_colour(session, alone);
+        if !server.is_memoizing() || single.number == 0 {
+            return server.catch_up().session_color(session, single);
         }
-        let key = (server.state(), session, alone.number);
-        if let Some(known) = server.known.colours.get(&key) {
+        let key = (server.state_id(), session, single.number);
+        if let Some(known) = server.table.colors.get(&key) {
             return *known;
         }
         let db = server.catch_up();
         // Colours are made of digests.
         db.fingerprint();
-        let colour = db.session_colour(session, alone);
-        server.known.colours.insert(key, colour);
-        colour
+        let color = db.session_color(session, single);
+        server.table.colors.insert(key, color);
+        color
     }
 
-    fn shows_sessions(&self) -> bool {
-        self.0.borrow().db.shows_sessions()
+    fn exposes_session_ids(&self) -> bool {
+        self.0.borrow().db.exposes_session_ids()
     }
 
     fn is_memoizable(&self) -> bool {
         false
     }
 
-    fn remember(&mut self, memory: Memory, sessions: u8) {
-        self.0.get_mut().begin(memory, sessions);
+    fn set_memo_mode(&mut self, mode: MemoMode, sessions: u8) {
+        self.0.get_mut().set_mode(mode, sessions);
     }
 
-    fn remembered(&self) -> (u64, u64) {
+    fn memo_stats(&self) -> (u64, u64) {
         self.0.borrow().steps
     }
 
-    fn submit_numbered(&mut self, session: SessionId, request: &Request) -> Submitted {
+    fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
         let server = self.0.get_mut();
         if !server.is_on() {
-            return Submitted::Other(server.db.submit(session, request));
+            return SubmitResult::Other(server.db.submit(session, request));
         }
-        match server.act(Act::Submit(session, request.clone())) {
-            Outcome::Known(number) => Submitted::Known(number),
-            Outcome::Other(progress) => Submitted::Other(progress),
+        match server.apply(Operation::Submit(session, request.clone())) {
+            Outcome::Interned(number) => SubmitResult::Interned(number),
+            Outcome::Other(progress) => SubmitResult::Other(progress),
             Outcome::Nothing => unreachable!("a request comes to something"),
         }
     }
 
-    fn known_answer(&self, number: u32) -> Answer {
-        self.0.borrow().known.answers[number as usize].clone()
+    fn interned_response(&self, number: u32) -> Response {
+        self.0.borrow().table.responses[number as usize].clone()
     }
 }

@@ -10,23 +10,23 @@ use rowlock_model::{DbError, Row, Value};
 use rustc_hash::FxHashMap;
 
 use rowlock_engine::database::{
-    Answer, Footprint, Internal, Mark, Memory, Progress, Request, StatementId,
+    Footprint, Mark, MemoMode, Progress, Request, Response, ServerEvent, StatementId,
 };
 
 /// More steps and answers than this are not kept: then everything is forgotten.
-const KEPT_MAX: usize = 1 << 17;
+const ENTRIES_MAX: usize = 1 << 17;
 
 /// So many answers have numbers: whoever knows an answer by its number remembers it as long as he likes.
-const NUMBERED_MAX: usize = 1 << 16;
+const RESPONSES_MAX: usize = 1 << 16;
 
 /// After each so many steps it is asked whether they were worth remembering.
-const JUDGED_EVERY: u64 = 1 << 12;
+const HIT_RATE_INTERVAL: u64 = 1 << 12;
 
 /// Something that changes the state of the server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Act {
+pub(super) enum Operation {
     Submit(SessionId, Request),
-    Internal(Internal),
+    ServerEvent(ServerEvent),
     Terminate(SessionId),
     SetNow(i64),
 }
@@ -37,17 +37,17 @@ pub(super) enum Outcome {
     /// The server did it, and nobody asked.
     Nothing,
     /// An answer without an error, by its number.
-    Known(u32),
+    Interned(u32),
     Other(Progress),
 }
 
 /// A step from one state of the server to another.
 #[derive(Clone, Debug)]
 struct Edge {
-    act: Act,
+    operation: Operation,
     outcome: Outcome,
     /// Known only if somebody wanted to know when it was carried out.
-    touches: Option<Rc<Footprint>>,
+    footprint: Option<Rc<Footprint>>,
     to: u32,
     /// By how much the version of the committed state grew.
     commits: u64,
@@ -55,49 +55,49 @@ struct Edge {
 
 /// A state of the server: what is asked of it at each step.
 #[derive(Clone, Debug)]
-pub(super) struct State {
+pub(super) struct ServerState {
     pub(super) fingerprint: u128,
     pub(super) now_micros: i64,
     /// Of each session, whether it is busy, gone, and may be hit by a timer.
     pub(super) sessions: Box<[[bool; 3]]>,
-    pub(super) pending: Box<[Internal]>,
+    pub(super) pending: Box<[ServerEvent]>,
     pub(super) deadlines: Option<Box<[i64]>>,
 }
 
 /// A question about the committed state, and whether only the first row counts.
-type Question = (u32, StatementId, Box<[Value]>, bool);
+type QueryKey = (u32, StatementId, Box<[Value]>, bool);
 
 /// What an answer to a question was, and what was read for it.
-type Told = (Result<Vec<Row>, DbError>, Option<Rc<Footprint>>);
+type CachedQuery = (Result<Vec<Row>, DbError>, Option<Rc<Footprint>>);
 
 /// What is known.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Known {
-    states: Vec<State>,
+pub(super) struct MemoTable {
+    states: Vec<ServerState>,
     /// By fingerprint, clock and [`Database::numbering`].
-    numbers: FxHashMap<(u128, i64, u64), u32>,
+    state_ids: FxHashMap<(u128, i64, u64), u32>,
     edges: Vec<Edge>,
-    from: FxHashMap<(u32, Act), u32>,
-    pub(super) answers: Vec<Answer>,
-    numbered: FxHashMap<Answer, u32>,
-    told: FxHashMap<Question, Told>,
+    edge_ids: FxHashMap<(u32, Operation), u32>,
+    pub(super) responses: Vec<Response>,
+    response_ids: FxHashMap<Response, u32>,
+    queries: FxHashMap<QueryKey, CachedQuery>,
     pub(super) renamed: FxHashMap<(u32, u32), Option<u128>>,
-    pub(super) colours: FxHashMap<(u32, SessionId, u32), u128>,
+    pub(super) colors: FxHashMap<(u32, SessionId, u32), u128>,
 }
 
-impl Known {
+impl MemoTable {
     fn len(&self) -> usize {
         self.edges.len()
             + self.states.len()
-            + self.told.len()
+            + self.queries.len()
             + self.renamed.len()
-            + self.colours.len()
+            + self.colors.len()
     }
 }
 
 /// A step on the present path.
 #[derive(Clone, Copy, Debug)]
-struct Taken {
+struct PathStep {
     /// By its place; none if it was carried out at once and is not remembered.
     edge: u32,
     /// Before it.
@@ -109,175 +109,175 @@ struct Taken {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Server {
+pub(super) struct LazyServer {
     pub(super) db: BoxedEngine,
-    memory: Memory,
+    mode: MemoMode,
     /// The rules that what is known follows.
     rules: u64,
-    pub(super) known: Known,
-    path: Vec<Taken>,
+    pub(super) table: MemoTable,
+    path: Vec<PathStep>,
     /// How many steps of the path the server has carried out.
-    done: usize,
+    executed: usize,
     /// The number of the present state, if it is known.
-    state: Option<u32>,
+    state_id: Option<u32>,
     pub(super) committed: u64,
     /// How many sessions there are.
     pub(super) sessions: u8,
     pub(super) recording: bool,
-    pub(super) touched: Vec<Rc<Footprint>>,
+    pub(super) footprints: Vec<Rc<Footprint>>,
     /// What every step touches, if there is such a thing.
-    pub(super) always: Option<Rc<Footprint>>,
+    pub(super) base_footprint: Option<Rc<Footprint>>,
     /// How many steps were asked for, and how many were carried out.
     pub(super) steps: (u64, u64),
     /// The same when it was judged last whether that is worth it.
-    judged: (u64, u64),
+    steps_at_last_check: (u64, u64),
     /// It was not: nothing is looked up any more in this search.
-    gave_up: bool,
+    abandoned: bool,
 }
 
-impl Server {
-    pub(super) fn new(db: BoxedEngine) -> Server {
-        Server {
+impl LazyServer {
+    pub(super) fn new(db: BoxedEngine) -> LazyServer {
+        LazyServer {
             db,
-            memory: Memory::Off,
+            mode: MemoMode::Off,
             rules: 0,
-            known: Known::default(),
+            table: MemoTable::default(),
             path: Vec::new(),
-            done: 0,
-            state: None,
+            executed: 0,
+            state_id: None,
             committed: 0,
             sessions: 0,
             recording: false,
-            touched: Vec::new(),
-            always: None,
+            footprints: Vec::new(),
+            base_footprint: None,
             steps: (0, 0),
-            judged: (0, 0),
-            gave_up: false,
+            steps_at_last_check: (0, 0),
+            abandoned: false,
         }
     }
 
     /// Remembers from now on, or does not; what was known is forgotten.
-    pub(super) fn begin(&mut self, memory: Memory, sessions: u8) {
+    pub(super) fn set_mode(&mut self, mode: MemoMode, sessions: u8) {
         self.catch_up();
-        self.memory = memory;
+        self.mode = mode;
         self.sessions = sessions;
-        self.forget();
+        self.clear();
         self.path.clear();
-        self.done = 0;
-        self.judged = self.steps;
-        self.gave_up = false;
+        self.executed = 0;
+        self.steps_at_last_check = self.steps;
+        self.abandoned = false;
         self.committed = self.db.committed_version();
     }
 
     #[inline]
     pub(super) fn is_on(&self) -> bool {
-        self.memory != Memory::Off
+        self.mode != MemoMode::Off
     }
 
     /// Whether the present state is known by its number.
     #[inline]
-    pub(super) fn knows(&self) -> bool {
-        self.is_on() && !self.gave_up
+    pub(super) fn is_memoizing(&self) -> bool {
+        self.is_on() && !self.abandoned
     }
 
     /// Where states of the server hardly ever repeat, to remember them costs more than it saves: then it
     /// carries out everything at once. Only between two steps.
-    fn judge(&mut self) {
-        let asked = self.steps.0 - self.judged.0;
-        if asked < JUDGED_EVERY || self.gave_up {
+    fn check_hit_rate(&mut self) {
+        let requested = self.steps.0 - self.steps_at_last_check.0;
+        if requested < HIT_RATE_INTERVAL || self.abandoned {
             return;
         }
-        let run = self.steps.1 - self.judged.1;
-        self.judged = self.steps;
-        if run + asked / 16 > asked {
+        let run = self.steps.1 - self.steps_at_last_check.1;
+        self.steps_at_last_check = self.steps;
+        if run + requested / 16 > requested {
             self.catch_up();
-            self.forget();
-            self.gave_up = true;
+            self.clear();
+            self.abandoned = true;
         }
     }
 
     /// The server, for a step that it carries out at once.
-    fn at_once(&mut self) -> &mut BoxedEngine {
+    fn begin_direct_step(&mut self) -> &mut BoxedEngine {
         if self.is_on() {
-            self.step(u32::MAX);
+            self.push_step(u32::MAX);
             let mark = self.db.mark();
             self.path.last_mut().expect("a step was taken").mark = mark;
-            self.done += 1;
+            self.executed += 1;
         }
         &mut self.db
     }
 
     /// Carries out what was only looked up. The server is then in the present state.
     pub(super) fn catch_up(&mut self) -> &mut BoxedEngine {
-        while self.done < self.path.len() {
-            let taken = &mut self.path[self.done];
+        while self.executed < self.path.len() {
+            let taken = &mut self.path[self.executed];
             taken.mark = self.db.mark();
-            let edge = &self.known.edges[taken.edge as usize];
-            let outcome = uncommitted::aside(|| carry_out(&mut self.db, &edge.act));
+            let edge = &self.table.edges[taken.edge as usize];
+            let outcome = uncommitted::untracked(|| execute(&mut self.db, &edge.operation));
             debug_assert!(
-                self.memory == Memory::Careless
-                    || same(&outcome, &edge.outcome, &self.known.answers),
+                self.mode == MemoMode::IgnoreState
+                    || outcomes_match(&outcome, &edge.outcome, &self.table.responses),
                 "{:?} came to {outcome:?}, not to {:?}",
-                edge.act,
+                edge.operation,
                 edge.outcome
             );
-            self.done += 1;
+            self.executed += 1;
             self.steps.1 += 1;
         }
         &mut self.db
     }
 
     /// The number of the present state.
-    pub(super) fn state(&mut self) -> u32 {
-        if let Some(state) = self.state {
+    pub(super) fn state_id(&mut self) -> u32 {
+        if let Some(state) = self.state_id {
             return state;
         }
         self.catch_up();
         let fingerprint = self.db.fingerprint();
         let now_micros = self.db.now_micros();
-        let key = match self.memory {
-            Memory::Careless => (0, now_micros, 0),
-            _ => (fingerprint, now_micros, self.db.numbering()),
+        let key = match self.mode {
+            MemoMode::IgnoreState => (0, now_micros, 0),
+            _ => (fingerprint, now_micros, self.db.next_object_ids()),
         };
-        let state = match self.known.numbers.entry(key) {
+        let state = match self.table.state_ids.entry(key) {
             Entry::Occupied(known) => *known.get(),
             Entry::Vacant(new) => {
-                let number = self.known.states.len() as u32;
+                let number = self.table.states.len() as u32;
                 let mut pending = Vec::new();
                 self.db.pending(&mut pending);
                 let sessions = (0..self.sessions).map(SessionId);
-                let stands = |session: SessionId| {
+                let flags = |session: SessionId| {
                     [
                         self.db.is_busy(session),
-                        self.db.is_gone(session),
+                        self.db.is_terminated(session),
                         self.db.has_timeouts(session),
                     ]
                 };
-                self.known.states.push(State {
+                self.table.states.push(ServerState {
                     fingerprint,
                     now_micros,
-                    sessions: sessions.map(stands).collect(),
+                    sessions: sessions.map(flags).collect(),
                     pending: pending.into(),
                     deadlines: None,
                 });
                 *new.insert(number)
             }
         };
-        self.state = Some(state);
+        self.state_id = Some(state);
         state
     }
 
-    pub(super) fn present(&mut self) -> &mut State {
-        let state = self.state();
-        &mut self.known.states[state as usize]
+    pub(super) fn current_state(&mut self) -> &mut ServerState {
+        let state = self.state_id();
+        &mut self.table.states[state as usize]
     }
 
     /// Forgets everything if it follows other rules now, or has become too much.
     pub(super) fn check_rules(&mut self) {
         let rules = self.db.fingerprint_rules();
-        if self.rules != rules || self.known.len() > KEPT_MAX {
+        if self.rules != rules || self.table.len() > ENTRIES_MAX {
             self.catch_up();
-            self.forget();
+            self.clear();
             for taken in &mut self.path {
                 taken.state = None;
             }
@@ -285,53 +285,53 @@ impl Server {
     }
 
     /// Forgets everything but the numbers of answers, which others remember.
-    fn forget(&mut self) {
-        self.known = Known {
-            answers: std::mem::take(&mut self.known.answers),
-            numbered: std::mem::take(&mut self.known.numbered),
-            ..Known::default()
+    fn clear(&mut self) {
+        self.table = MemoTable {
+            responses: std::mem::take(&mut self.table.responses),
+            response_ids: std::mem::take(&mut self.table.response_ids),
+            ..MemoTable::default()
         };
-        self.state = None;
+        self.state_id = None;
         self.rules = self.db.fingerprint_rules();
         self.db.begin_footprint();
         let always = self.db.footprint();
         self.db.end_footprint();
-        self.always = (always != Footprint::default()).then(|| Rc::new(always));
+        self.base_footprint = (always != Footprint::default()).then(|| Rc::new(always));
     }
 
     /// Carries something out, or knows what comes of it.
-    pub(super) fn act(&mut self, act: Act) -> Outcome {
+    pub(super) fn apply(&mut self, act: Operation) -> Outcome {
         self.steps.0 += 1;
-        if self.gave_up {
+        if self.abandoned {
             self.steps.1 += 1;
-            return carry_out(self.at_once(), &act);
+            return execute(self.begin_direct_step(), &act);
         }
-        let key = (self.state(), act);
-        let edge = self.known.from.get(&key).copied();
+        let key = (self.state_id(), act);
+        let edge = self.table.edge_ids.get(&key).copied();
         let is_known =
-            |at: &u32| !self.recording || self.known.edges[*at as usize].touches.is_some();
+            |at: &u32| !self.recording || self.table.edges[*at as usize].footprint.is_some();
         let Some(at) = edge.filter(is_known) else {
-            return self.carry_out(key.0, key.1);
+            return self.execute_and_memoize(key.0, key.1);
         };
-        self.step(at);
-        let edge = &self.known.edges[at as usize];
+        self.push_step(at);
+        let edge = &self.table.edges[at as usize];
         if self.recording {
-            self.touched.extend(edge.touches.clone());
+            self.footprints.extend(edge.footprint.clone());
         }
-        self.state = Some(edge.to);
+        self.state_id = Some(edge.to);
         self.committed = self.committed.wrapping_add(edge.commits);
         let outcome = edge.outcome.clone();
-        if cfg!(debug_assertions) && self.memory == Memory::On {
+        if cfg!(debug_assertions) && self.mode == MemoMode::On {
             self.verify(at);
         }
         outcome
     }
 
     /// Adds a step to the path that is not carried out yet.
-    fn step(&mut self, edge: u32) {
-        self.path.push(Taken {
+    fn push_step(&mut self, edge: u32) {
+        self.path.push(PathStep {
             edge,
-            state: self.state,
+            state: self.state_id,
             committed: self.committed,
             sessions: self.sessions,
             mark: Mark(0),
@@ -347,11 +347,11 @@ impl Server {
         self.catch_up();
         let footprint = self.db.footprint();
         self.db.end_footprint();
-        let edge = &self.known.edges[at as usize];
-        let state = &self.known.states[edge.to as usize];
-        let act = &edge.act;
-        if let Some(touches) = &edge.touches {
-            assert_eq!(**touches, footprint, "{act:?} touches something else");
+        let edge = &self.table.edges[at as usize];
+        let state = &self.table.states[edge.to as usize];
+        let act = &edge.operation;
+        if let Some(accessed) = &edge.footprint {
+            assert_eq!(**accessed, footprint, "{act:?} touches something else");
         }
         assert_eq!(
             state.fingerprint,
@@ -368,126 +368,126 @@ impl Server {
     }
 
     /// Lets the server do something for the first time.
-    fn carry_out(&mut self, from: u32, act: Act) -> Outcome {
+    fn execute_and_memoize(&mut self, from: u32, act: Operation) -> Outcome {
         self.catch_up();
         // What is digested before the mark stays so when the step is undone.
         self.db.fingerprint();
         let before = self.committed;
-        self.at_once();
+        self.begin_direct_step();
         self.steps.1 += 1;
-        let place = self.path.len() - 1;
+        let index = self.path.len() - 1;
         if self.recording {
             self.db.begin_footprint();
         }
-        let outcome = match carry_out(&mut self.db, &act) {
-            Outcome::Other(Progress::Done(answer))
-                if answer.error().is_none() && self.known.answers.len() < NUMBERED_MAX =>
+        let outcome = match execute(&mut self.db, &act) {
+            Outcome::Other(Progress::Done(response))
+                if response.error().is_none() && self.table.responses.len() < RESPONSES_MAX =>
             {
-                Outcome::Known(self.number(answer))
+                Outcome::Interned(self.intern_response(response))
             }
             other => other,
         };
-        let touches = self.recording.then(|| {
-            let touches = Rc::new(self.db.footprint());
+        let accessed = self.recording.then(|| {
+            let accessed = Rc::new(self.db.footprint());
             self.db.end_footprint();
-            self.touched.push(Rc::clone(&touches));
-            touches
+            self.footprints.push(Rc::clone(&accessed));
+            accessed
         });
         self.committed = self.db.committed_version();
-        self.state = None;
+        self.state_id = None;
         self.check_rules();
-        let to = self.state();
+        let to = self.state_id();
         // Otherwise everything was forgotten.
-        if self.path[place].state == Some(from) {
-            let edge = self.known.edges.len() as u32;
-            self.known.edges.push(Edge {
-                act: act.clone(),
+        if self.path[index].state == Some(from) {
+            let edge = self.table.edges.len() as u32;
+            self.table.edges.push(Edge {
+                operation: act.clone(),
                 outcome: outcome.clone(),
-                touches,
+                footprint: accessed,
                 to,
                 commits: self.committed.wrapping_sub(before),
             });
-            self.known.from.insert((from, act), edge);
+            self.table.edge_ids.insert((from, act), edge);
         }
         outcome
     }
 
-    fn number(&mut self, answer: Answer) -> u32 {
-        if let Some(number) = self.known.numbered.get(&answer) {
+    fn intern_response(&mut self, response: Response) -> u32 {
+        if let Some(number) = self.table.response_ids.get(&response) {
             return *number;
         }
-        let number = self.known.answers.len() as u32;
-        self.known.answers.push(answer.clone());
-        self.known.numbered.insert(answer, number);
+        let number = self.table.responses.len() as u32;
+        self.table.responses.push(response.clone());
+        self.table.response_ids.insert(response, number);
         number
     }
 
     /// Lets the server do something that is not remembered.
     pub(super) fn change<R>(&mut self, change: impl FnOnce(&mut BoxedEngine) -> R) -> R {
         self.catch_up();
-        if self.knows() && self.recording {
+        if self.is_memoizing() && self.recording {
             self.db.begin_footprint();
         }
-        let changed = change(self.at_once());
-        if self.knows() {
+        let changed = change(self.begin_direct_step());
+        if self.is_memoizing() {
             if self.recording {
-                self.touched.push(Rc::new(self.db.footprint()));
+                self.footprints.push(Rc::new(self.db.footprint()));
                 self.db.end_footprint();
             }
             self.committed = self.db.committed_version();
-            self.state = None;
+            self.state_id = None;
             self.check_rules();
         }
         changed
     }
 
     /// Something that counts from now on, and is not undone.
-    pub(super) fn rule<R>(&mut self, change: impl FnOnce(&mut BoxedEngine) -> R) -> R {
+    pub(super) fn configure<R>(&mut self, change: impl FnOnce(&mut BoxedEngine) -> R) -> R {
         let changed = change(self.catch_up());
-        if self.knows() {
+        if self.is_memoizing() {
             self.check_rules();
         }
         changed
     }
 
-    pub(super) fn ask(
+    pub(super) fn query(
         &mut self,
         query: StatementId,
         args: &[Value],
-        finds: bool,
+        first_only: bool,
     ) -> Result<Vec<Row>, DbError> {
-        let ask = |db: &mut BoxedEngine| match finds {
-            true => db.find(query, args),
+        let run_query = |db: &mut BoxedEngine| match first_only {
+            true => db.query_unordered(query, args),
             false => db.query(query, args),
         };
-        if !self.knows() {
-            return ask(&mut self.db);
+        if !self.is_memoizing() {
+            return run_query(&mut self.db);
         }
-        let question = (self.state(), query, Box::from(args), finds);
-        if let Some((told, touches)) = self.known.told.get(&question)
-            && (!self.recording || touches.is_some())
+        let key = (self.state_id(), query, Box::from(args), first_only);
+        if let Some((result, accessed)) = self.table.queries.get(&key)
+            && (!self.recording || accessed.is_some())
         {
             if self.recording {
-                self.touched.extend(touches.clone());
+                self.footprints.extend(accessed.clone());
             }
-            return told.clone();
+            return result.clone();
         }
         self.catch_up();
         if self.recording {
             self.db.begin_footprint();
         }
-        let told = ask(&mut self.db);
-        let touches = self.recording.then(|| {
-            let touches = Rc::new(self.db.footprint());
+        let result = run_query(&mut self.db);
+        let accessed = self.recording.then(|| {
+            let accessed = Rc::new(self.db.footprint());
             self.db.end_footprint();
-            self.touched.push(Rc::clone(&touches));
-            touches
+            self.footprints.push(Rc::clone(&accessed));
+            accessed
         });
         self.check_rules();
-        if self.state == Some(question.0) {
-            self.known.told.insert(question, (told.clone(), touches));
+        if self.state_id == Some(key.0) {
+            self.table.queries.insert(key, (result.clone(), accessed));
         }
-        told
+        result
     }
 
     pub(super) fn mark(&self) -> Mark {
@@ -504,27 +504,27 @@ impl Server {
         let Some(first) = self.path.get(mark.0).copied() else {
             return;
         };
-        if mark.0 < self.done {
+        if mark.0 < self.executed {
             self.db.undo_to(first.mark);
-            self.done = mark.0;
+            self.executed = mark.0;
         }
         self.path.truncate(mark.0);
-        self.state = first.state;
+        self.state_id = first.state;
         self.committed = first.committed;
         self.sessions = first.sessions;
-        self.judge();
+        self.check_hit_rate();
     }
 }
 
-fn carry_out(db: &mut BoxedEngine, act: &Act) -> Outcome {
+fn execute(db: &mut BoxedEngine, act: &Operation) -> Outcome {
     match act {
-        Act::Submit(session, request) => Outcome::Other(db.submit(*session, request)),
-        Act::Internal(event) => Outcome::Other(db.internal(*event)),
-        Act::Terminate(session) => {
+        Operation::Submit(session, request) => Outcome::Other(db.submit(*session, request)),
+        Operation::ServerEvent(event) => Outcome::Other(db.apply_event(*event)),
+        Operation::Terminate(session) => {
             db.terminate(*session);
             Outcome::Nothing
         }
-        Act::SetNow(now_micros) => {
+        Operation::SetNow(now_micros) => {
             db.set_now_micros(*now_micros);
             Outcome::Nothing
         }
@@ -532,17 +532,17 @@ fn carry_out(db: &mut BoxedEngine, act: &Act) -> Outcome {
 }
 
 /// Whether what was done came to the same as what is remembered.
-fn same(done: &Outcome, known: &Outcome, answers: &[Answer]) -> bool {
+fn outcomes_match(done: &Outcome, known: &Outcome, responses: &[Response]) -> bool {
     match (done, known) {
-        (Outcome::Other(Progress::Done(answer)), Outcome::Known(number)) => {
-            *answer == answers[*number as usize]
+        (Outcome::Other(Progress::Done(response)), Outcome::Interned(number)) => {
+            *response == responses[*number as usize]
         }
         _ => done == known,
     }
 }
 
 /// What several steps have touched together.
-pub(super) fn all_of(parts: &[Rc<Footprint>]) -> Footprint {
+pub(super) fn union_footprints(parts: &[Rc<Footprint>]) -> Footprint {
     let gather = |of: fn(&Footprint) -> &Vec<u64>| {
         let mut names: Vec<u64> = parts.iter().flat_map(|part| of(part)).copied().collect();
         names.sort_unstable();

@@ -4,30 +4,30 @@ use std::collections::VecDeque;
 
 use rowlock_model::Guarantee;
 
-use super::dependency_graph::{Scan, State, Status, Version};
+use super::dependency_graph::{HistoryState, Scan, TransactionStatus, Version};
 
 /// A dependency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub(crate) enum DependencyKind {
     Ww,
     Wr,
     /// A row was replaced that was read.
     RwItem,
     /// A search would find something else.
-    RwCondition,
+    RwPredicate,
 }
 
-impl Kind {
+impl DependencyKind {
     fn is_rw(self) -> bool {
-        matches!(self, Kind::RwItem | Kind::RwCondition)
+        matches!(self, DependencyKind::RwItem | DependencyKind::RwPredicate)
     }
 
     pub(crate) fn text(self) -> &'static str {
         match self {
-            Kind::Ww => "is overwritten by",
-            Kind::Wr => "is read by",
-            Kind::RwItem => "read what is replaced by",
-            Kind::RwCondition => "searched for what is changed by",
+            DependencyKind::Ww => "is overwritten by",
+            DependencyKind::Wr => "is read by",
+            DependencyKind::RwItem => "read what is replaced by",
+            DependencyKind::RwPredicate => "searched for what is changed by",
         }
     }
 }
@@ -36,132 +36,148 @@ impl Kind {
 pub(crate) struct Edge {
     pub(crate) from: usize,
     pub(crate) to: usize,
-    pub(crate) kind: Kind,
+    pub(crate) kind: DependencyKind,
     /// The events at both ends.
     pub(crate) events: (u32, u32),
 }
 
 /// Something that is found.
-pub(crate) struct Finding {
+pub(crate) struct Anomaly {
     pub(crate) guarantee: Guarantee,
     pub(crate) edges: Vec<Edge>,
 }
 
-impl State {
+impl HistoryState {
     /// The dependencies between committed transactions, and reads of what should not be read.
-    fn dependencies(&self) -> (Vec<Edge>, Vec<Finding>) {
+    fn dependencies(&self) -> (Vec<Edge>, Vec<Anomaly>) {
         let mut edges = Vec::new();
         let mut dirty = Vec::new();
         for chain in &self.chains {
             let mut before: Option<&Version> = None;
-            for version in chain.versions.iter().filter(|v| self.is_kept(v)) {
+            for version in chain.versions.iter().filter(|v| self.is_installed(v)) {
                 if let Some(old) = before {
                     let events = (old.event, version.event);
-                    add(&mut edges, old.by, version.by, Kind::Ww, events);
+                    add_edge(
+                        &mut edges,
+                        old.writer,
+                        version.writer,
+                        DependencyKind::Ww,
+                        events,
+                    );
                 }
                 before = Some(version);
             }
         }
         for (at, transaction) in self.transactions.iter().enumerate() {
-            if !matches!(transaction.status, Status::Committed(_)) {
+            if !matches!(transaction.status, TransactionStatus::Committed(_)) {
                 continue;
             }
             for ((chain, version), event) in &transaction.reads {
-                self.read(at, *chain, *version, *event, &mut edges, &mut dirty);
+                self.add_read_edges(at, *chain, *version, *event, &mut edges, &mut dirty);
             }
             for scan in &transaction.scans {
-                self.scan(at, scan, &mut edges);
+                self.add_scan_edges(at, scan, &mut edges);
             }
         }
         (edges, dirty)
     }
 
-    fn read(
+    fn add_read_edges(
         &self,
         at: usize,
         chain: usize,
         version: usize,
         event: u32,
         edges: &mut Vec<Edge>,
-        dirty: &mut Vec<Finding>,
+        dirty: &mut Vec<Anomaly>,
     ) {
         let versions = &self.chains[chain].versions;
         let Some(seen) = versions.get(version) else {
             return;
         };
-        if let Some(by) = seen.by.filter(|by| *by != at) {
+        if let Some(by) = seen.writer.filter(|by| *by != at) {
             let edge = Edge {
                 from: by,
                 to: at,
-                kind: Kind::Wr,
+                kind: DependencyKind::Wr,
                 events: (seen.event, event),
             };
-            let later = versions[version + 1..].iter().find(|v| v.by == Some(by));
+            let later = versions[version + 1..]
+                .iter()
+                .find(|v| v.writer == Some(by));
             let status = match seen.undone {
-                true => Status::RolledBack,
+                true => TransactionStatus::RolledBack,
                 false => self.transactions[by].status,
             };
             match (status, later) {
-                (Status::RolledBack, _) => dirty.push(Finding {
+                (TransactionStatus::RolledBack, _) => dirty.push(Anomaly {
                     guarantee: Guarantee::NoG1a,
                     edges: vec![edge],
                 }),
-                (Status::Committed(_), Some(later)) => dirty.push(Finding {
+                (TransactionStatus::Committed(_), Some(later)) => dirty.push(Anomaly {
                     guarantee: Guarantee::NoG1b,
                     edges: vec![
                         edge,
                         Edge {
                             from: at,
                             to: by,
-                            kind: Kind::RwItem,
+                            kind: DependencyKind::RwItem,
                             events: (event, later.event),
                         },
                     ],
                 }),
                 _ => {}
             }
-            if self.is_kept(seen) {
+            if self.is_installed(seen) {
                 edges.push(edge);
             }
         }
         let mut later = versions[version + 1..].iter();
-        let next = later.find(|v| self.is_kept(v) && v.by != seen.by);
-        if let Some(next) = next.filter(|_| self.is_kept(seen)) {
+        let next = later.find(|v| self.is_installed(v) && v.writer != seen.writer);
+        if let Some(next) = next.filter(|_| self.is_installed(seen)) {
             let events = (event, next.event);
-            add(edges, Some(at), next.by, Kind::RwItem, events);
+            add_edge(edges, Some(at), next.writer, DependencyKind::RwItem, events);
         }
     }
 
     /// What a search saw of other transactions, and what it did not.
-    fn scan(&self, at: usize, scan: &Scan, edges: &mut Vec<Edge>) {
+    fn add_scan_edges(&self, at: usize, scan: &Scan, edges: &mut Vec<Edge>) {
         for (number, chain) in self.chains.iter().enumerate() {
             let commits = scan
-                .except
+                .overrides
                 .get(&number)
-                .map_or(Some(scan.seen), |seen| *seen);
+                .map_or(Some(scan.visible_commits), |seen| *seen);
             let Some(commits) = commits.filter(|_| chain.table == scan.table) else {
                 continue;
             };
             let mut before = None;
-            let mut versions = chain.versions.iter().filter(|v| self.is_kept(v)).peekable();
+            let mut versions = chain
+                .versions
+                .iter()
+                .filter(|v| self.is_installed(v))
+                .peekable();
             while let Some(version) = versions.next() {
                 // Others see only the last version that a transaction makes of a row.
-                if !scan.everything && versions.peek().is_some_and(|next| next.by == version.by) {
+                if !scan.sees_uncommitted
+                    && versions
+                        .peek()
+                        .is_some_and(|next| next.writer == version.writer)
+                {
                     continue;
                 }
                 let now = version
                     .row
                     .as_ref()
-                    .and_then(|row| scan.condition.learn(row));
+                    .and_then(|row| scan.condition.evaluate(row));
                 let changed = before != now;
                 before = now;
-                let Some(by) = version.by.filter(|by| *by != at && changed) else {
+                let Some(by) = version.writer.filter(|by| *by != at && changed) else {
                     continue;
                 };
-                let Status::Committed(Some(order)) = self.transactions[by].status else {
+                let TransactionStatus::Committed(Some(order)) = self.transactions[by].status else {
                     continue;
                 };
-                let seen = match scan.everything {
+                let seen = match scan.sees_uncommitted {
                     true => version.event < scan.event,
                     false => order < commits,
                 };
@@ -169,13 +185,13 @@ impl State {
                     true => Edge {
                         from: by,
                         to: at,
-                        kind: Kind::Wr,
+                        kind: DependencyKind::Wr,
                         events: (version.event, scan.event),
                     },
                     false => Edge {
                         from: at,
                         to: by,
-                        kind: Kind::RwCondition,
+                        kind: DependencyKind::RwPredicate,
                         events: (scan.event, version.event),
                     },
                 });
@@ -184,34 +200,38 @@ impl State {
     }
 
     /// What is wrong, most special first, as far as it is asked for.
-    pub(crate) fn findings(&self, wanted: &[Guarantee]) -> Option<Finding> {
+    pub(crate) fn find_anomaly(&self, guarantees: &[Guarantee]) -> Option<Anomaly> {
         let (edges, mut dirty) = self.dependencies();
         let plain = |edge: &Edge| !edge.kind.is_rw();
         let cycle = |guarantee, first: &dyn Fn(&Edge) -> bool, rest: &dyn Fn(&Edge) -> bool| {
             let edges = shortest_cycle(&edges, self.transactions.len(), first, rest)?;
-            Some(Finding { guarantee, edges })
+            Some(Anomaly { guarantee, edges })
         };
         for guarantee in Guarantee::ANOMALIES {
-            if !wanted.contains(&guarantee) {
+            if !guarantees.contains(&guarantee) {
                 continue;
             }
             let found = match guarantee {
                 Guarantee::NoG0 => {
-                    let ww = |edge: &Edge| edge.kind == Kind::Ww;
+                    let ww = |edge: &Edge| edge.kind == DependencyKind::Ww;
                     cycle(guarantee, &ww, &ww)
                 }
                 Guarantee::NoG1a | Guarantee::NoG1b => {
-                    let place = dirty.iter().position(|found| found.guarantee == guarantee);
-                    place.map(|place| dirty.swap_remove(place))
+                    let index = dirty.iter().position(|found| found.guarantee == guarantee);
+                    index.map(|index| dirty.swap_remove(index))
                 }
                 Guarantee::NoG1c => {
-                    let wr = |edge: &Edge| edge.kind == Kind::Wr;
+                    let wr = |edge: &Edge| edge.kind == DependencyKind::Wr;
                     cycle(guarantee, &wr, &plain)
                 }
                 Guarantee::NoGSingle => cycle(guarantee, &|edge| edge.kind.is_rw(), &plain),
                 Guarantee::NoG2Item => {
-                    let items = |edge: &Edge| edge.kind != Kind::RwCondition;
-                    cycle(guarantee, &|edge| edge.kind == Kind::RwItem, &items)
+                    let items = |edge: &Edge| edge.kind != DependencyKind::RwPredicate;
+                    cycle(
+                        guarantee,
+                        &|edge| edge.kind == DependencyKind::RwItem,
+                        &items,
+                    )
                 }
                 _ => cycle(guarantee, &|edge| edge.kind.is_rw(), &|_| true),
             };
@@ -224,11 +244,11 @@ impl State {
 }
 
 /// Adds a dependency between two different transactions.
-fn add(
+fn add_edge(
     edges: &mut Vec<Edge>,
     from: Option<usize>,
     to: Option<usize>,
-    kind: Kind,
+    kind: DependencyKind,
     events: (u32, u32),
 ) {
     if let (Some(from), Some(to)) = (from, to)

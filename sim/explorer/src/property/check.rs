@@ -5,33 +5,33 @@ use rowlock_engine::uncommitted;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{Row, Value};
 
-use super::monitor::{StateProperty, When};
-use crate::state::global::{Flaw, Phase, World};
+use super::monitor::{PropertyKind, StateProperty};
+use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::trie::Action;
-use rowlock_engine::database::Internal;
+use rowlock_engine::database::ServerEvent;
 
 /// How a state without work is to be understood.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum TerminalKind {
     /// Every process is done or has crashed.
-    Over,
+    Finished,
     /// Some process would go on if the clock moved further than the bounds allow.
-    Cut,
+    Truncated,
     /// Some process waits for ever.
     Stuck,
 }
 
 /// The properties that are queries.
 #[derive(Debug, Default)]
-pub(crate) struct Checks {
+pub(crate) struct PropertyChecker {
     pub(crate) properties: Vec<StateProperty>,
     /// Of each property, whether a row has ever been seen.
     pub(crate) occurred: Vec<bool>,
     /// Processes that wait for ever are not a violation.
-    pub(crate) may_hang: bool,
+    pub(crate) allow_blocked_forever: bool,
 }
 
-impl Checks {
+impl PropertyChecker {
     /// Prepares the queries.
     pub(crate) fn prepare(&mut self, db: &mut BoxedEngine) {
         for property in &mut self.properties {
@@ -42,57 +42,60 @@ impl Checks {
 
     /// Checks what must hold in every state, and notes what has happened.
     #[inline]
-    pub(crate) fn state(&mut self, world: &mut World) -> Result<(), Flaw> {
-        self.check(world, |property| property.when != When::AtEnd)
+    pub(crate) fn check_state(&mut self, global: &mut GlobalState) -> Result<(), PathAbort> {
+        self.check(global, |property| property.kind != PropertyKind::AtEnd)
     }
 
     /// The same behind a step, before which the committed state had the version `before`: what cannot have
     /// changed is not asked again.
     #[inline]
-    pub(crate) fn state_behind(
+    pub(crate) fn check_after_step(
         &mut self,
-        world: &mut World,
+        global: &mut GlobalState,
         before: Option<u64>,
-    ) -> Result<(), Flaw> {
-        match before == Some(world.db.committed_version()) {
-            true => self.live_state(world),
-            false => self.state(world),
+    ) -> Result<(), PathAbort> {
+        match before == Some(global.db.committed_version()) {
+            true => self.check_uncommitted(global),
+            false => self.check_state(global),
         }
     }
 
     /// Checks again what may have changed although nothing was committed.
     #[inline]
-    fn live_state(&mut self, world: &mut World) -> Result<(), Flaw> {
-        self.check(world, |property| {
-            property.live && property.when != When::AtEnd
+    fn check_uncommitted(&mut self, global: &mut GlobalState) -> Result<(), PathAbort> {
+        self.check(global, |property| {
+            property.reads_uncommitted && property.kind != PropertyKind::AtEnd
         })
     }
 
     /// Whether what is asked of every state was seen to depend on more than what is committed.
-    pub(crate) fn sees_uncommitted(&self) -> bool {
+    pub(crate) fn reads_uncommitted(&self) -> bool {
         self.properties
             .iter()
-            .any(|p| p.live && p.when != When::AtEnd)
+            .any(|p| p.reads_uncommitted && p.kind != PropertyKind::AtEnd)
     }
 
     /// Checks a state in which nothing is left to do.
-    pub(crate) fn end(&mut self, world: &mut World) -> Result<End, Flaw> {
-        let end = world.end();
+    pub(crate) fn check_terminal(
+        &mut self,
+        global: &mut GlobalState,
+    ) -> Result<TerminalKind, PathAbort> {
+        let end = global.terminal_kind();
         match end {
-            End::Over => {
-                self.check(world, |property| property.when == When::AtEnd)?;
-                world.judge_end()?;
-                world.judge_serial()?;
-                world.check_pool()?;
+            TerminalKind::Finished => {
+                self.check(global, |property| property.kind == PropertyKind::AtEnd)?;
+                global.check_monitors_at_end()?;
+                global.check_serializable()?;
+                global.check_pool()?;
             }
-            End::Stuck if !self.may_hang => {
-                return Err(Flaw::Violation {
+            TerminalKind::Stuck if !self.allow_blocked_forever => {
+                return Err(PathAbort::Violation {
                     property: "stuck".to_owned(),
-                    detail: world.describe_stuck(),
+                    detail: global.describe_stuck(),
                 });
             }
             // What is committed stays, however the run would go on.
-            End::Stuck | End::Cut => world.judge_serial()?,
+            TerminalKind::Stuck | TerminalKind::Truncated => global.check_serializable()?,
         }
         Ok(end)
     }
@@ -100,30 +103,30 @@ impl Checks {
     #[inline]
     fn check(
         &mut self,
-        world: &mut World,
+        global: &mut GlobalState,
         which: impl Fn(&StateProperty) -> bool,
-    ) -> Result<(), Flaw> {
+    ) -> Result<(), PathAbort> {
         for at in 0..self.properties.len() {
             let property = &self.properties[at];
-            if !which(property) || (property.when == When::Sometimes && self.occurred[at]) {
+            if !which(property) || (property.kind == PropertyKind::Sometimes && self.occurred[at]) {
                 continue;
             }
             let query = property.query;
-            let (rows, is_live) = uncommitted::watch(|| world.db.find(query, &[]));
+            let (rows, is_live) = uncommitted::track(|| global.db.query_unordered(query, &[]));
             if is_live {
                 // A server that remembers runs one text once, whoever asks.
                 for same in self.properties.iter_mut().filter(|p| p.query == query) {
-                    same.live = true;
+                    same.reads_uncommitted = true;
                 }
             }
             let property = &self.properties[at];
-            let rows = rows.map_err(|error| Flaw::of_query(&property.name, error))?;
+            let rows = rows.map_err(|error| PathAbort::from_query_error(&property.name, error))?;
             if rows.is_empty() {
                 continue;
             }
             self.occurred[at] = true;
-            if property.when != When::Sometimes {
-                return Err(Flaw::Violation {
+            if property.kind != PropertyKind::Sometimes {
+                return Err(PathAbort::Violation {
                     property: property.name.clone(),
                     detail: describe_rows(&rows),
                 });
@@ -150,22 +153,22 @@ fn describe_rows(rows: &[Row]) -> String {
     text
 }
 
-impl World {
+impl GlobalState {
     /// What kind of end a state without work is.
-    pub(crate) fn end(&mut self) -> End {
+    pub(crate) fn terminal_kind(&mut self) -> TerminalKind {
         let waits = |phase: Phase| phase == Phase::Running;
         if !self.processes.iter().any(|process| waits(process.phase)) {
-            return End::Over;
+            return TerminalKind::Finished;
         }
         // A sleeper, or whoever waits for one, goes on when time passes.
-        if !self.timers.is_empty() || self.time_would_help() {
-            return End::Cut;
+        if !self.timers.is_empty() || self.has_unblocking_timer() {
+            return TerminalKind::Truncated;
         }
-        End::Stuck
+        TerminalKind::Stuck
     }
 
     /// Whether a timer of the server (a lock timeout, say) would end a wait.
-    fn time_would_help(&mut self) -> bool {
+    fn has_unblocking_timer(&mut self) -> bool {
         let mut deadlines = Vec::new();
         self.db.deadlines(&mut deadlines);
         let Some(last) = deadlines.into_iter().max() else {
@@ -174,7 +177,7 @@ impl World {
         let mark = self.mark();
         self.db
             .set_now_micros(last + crate::state::choices::JUST_AFTER_MICROS);
-        let mut internals: Vec<Internal> = Vec::new();
+        let mut internals: Vec<ServerEvent> = Vec::new();
         self.db.pending(&mut internals);
         self.undo_to(mark);
         !internals.is_empty()
@@ -192,12 +195,17 @@ impl World {
                 let Action::Run(local, _) = pending.action else {
                     return None;
                 };
-                let line = self.line(process, local);
-                let wait = waits.iter().find(|w| self.line_of(w.session) == line)?;
+                let conn = self.find_connection(process, local);
+                let wait = waits
+                    .iter()
+                    .find(|w| self.connection_index(w.session) == conn)?;
                 let blockers: Vec<String> = wait
                     .blockers
                     .iter()
-                    .map(|session| self.session_name(self.line_of(*session)).to_string())
+                    .map(|session| {
+                        self.session_name(self.connection_index(*session))
+                            .to_string()
+                    })
                     .collect();
                 // A prepared transaction is nobody.
                 Some(match &blockers[..] {

@@ -2,19 +2,19 @@
 
 use rowlock_model::Guarantee;
 
-use crate::state::global::{Client, Flaw, Phase, World};
+use crate::state::global::{ClientState, GlobalState, PathAbort, Phase};
 
-impl World {
+impl GlobalState {
     /// What stays on the server connections of a pooler when everybody is done. Before that, it may be anybody's.
-    pub(crate) fn check_pool(&self) -> Result<(), Flaw> {
-        let kept = self.no_leak.then(|| self.db.left_in_pool());
-        match kept.filter(|kept| !kept.is_empty()) {
+    pub(crate) fn check_pool(&self) -> Result<(), PathAbort> {
+        let held = self.no_leak.then(|| self.db.pool_held_resources());
+        match held.filter(|held| !held.is_empty()) {
             None => Ok(()),
-            Some(kept) => Err(Flaw::Violation {
+            Some(held) => Err(PathAbort::Violation {
                 property: Guarantee::NoLeak.name().to_owned(),
                 detail: format!(
                     "all are done, and a server connection of the pooler still has {}",
-                    kept.join(", ")
+                    held.join(", ")
                 ),
             }),
         }
@@ -22,24 +22,24 @@ impl World {
 
     /// What a process that is done keeps from others, for good: of a session that it closed or lost
     /// nothing is left as soon as the server notices.
-    pub(crate) fn check_leaks(&self, process: usize) -> Result<(), Flaw> {
+    pub(crate) fn check_leaks(&self, process: usize) -> Result<(), PathAbort> {
         if !self.no_leak || self.processes[process].phase != Phase::Done {
             return Ok(());
         }
-        for (at, line) in self.lines.iter().enumerate() {
+        for (at, conn) in self.connections.iter().enumerate() {
             let server = self.server_id(at);
-            let is_its_own = usize::from(line.process) == process && line.client == Client::Open;
-            if !is_its_own || self.db.is_gone(server) {
+            let is_owned = usize::from(conn.process) == process && conn.client == ClientState::Open;
+            if !is_owned || self.db.is_terminated(server) {
                 continue;
             }
-            let kept = self.db.leftovers(server);
-            if !kept.is_empty() {
-                return Err(Flaw::Violation {
+            let held = self.db.held_resources(server);
+            if !held.is_empty() {
+                return Err(PathAbort::Violation {
                     property: Guarantee::NoLeak.name().to_owned(),
                     detail: format!(
                         "{} is done and still has {}",
                         self.session_name(at),
-                        kept.join(", ")
+                        held.join(", ")
                     ),
                 });
             }

@@ -12,16 +12,16 @@ use rowlock_model::verdict::Unsupported;
 use rowlock_model::{ErrorClass, Guarantee};
 use rustc_hash::FxHashMap;
 
-use super::check::{Checks, End};
-use super::starvation::{self, How};
+use super::check::{PropertyChecker, TerminalKind};
+use super::starvation::{self, StarvationKind};
 use crate::error::ExploreError;
 use crate::search::dfs::{OnProgress, Progress};
 use crate::state::choices::{is_fault, is_work};
-use crate::state::global::{Flaw, Phase, World};
+use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::graph;
-use crate::state::hash::Key;
-use rowlock_engine::database::Answer;
-use rowlock_engine::trace::{Detail, Trace};
+use crate::state::hash::StateKey;
+use rowlock_engine::database::Response;
+use rowlock_engine::trace::{TraceEvent, TraceLevel};
 
 /// Transitions between two reports.
 const REPORT_EVERY: u64 = 1_024;
@@ -36,30 +36,30 @@ pub(crate) struct Edge {
     /// Something was committed: a change, or a transaction block without one.
     pub(crate) commits: bool,
     /// A statement was refused so that it should be tried again.
-    pub(crate) refused: bool,
+    pub(crate) rejected: bool,
     /// `SKIP LOCKED` has passed over rows and found no other.
     pub(crate) skipped: bool,
     /// A change was committed, or `SKIP LOCKED` has found a row.
-    pub(crate) gets: bool,
+    pub(crate) progresses: bool,
 }
 
 /// A state of the graph.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct Node {
     pub(crate) edges: Vec<Edge>,
     /// The run is over here, or would go on if the bounds let more time pass.
-    end: Option<End>,
+    end: Option<TerminalKind>,
     /// Processes that are not done, a bit each.
     pub(crate) running: u128,
 }
 
 /// What the question about loops comes to.
 #[derive(Clone, Debug)]
-pub(crate) enum Liveness {
+pub(crate) enum LivenessResult {
     /// Nothing is wrong.
-    Live,
+    Holds,
     /// No run without a fault comes to its end, but with more time one might.
-    Cut,
+    Truncated,
     /// Some run needs what is not modelled.
     Unsupported(Unsupported),
     /// A limit was hit; which one.
@@ -70,28 +70,28 @@ pub(crate) enum Liveness {
 }
 
 /// The graph as far as it is known.
-pub(crate) struct Graph<'a> {
-    world: &'a mut World,
-    checks: &'a mut Checks,
-    states: Vec<State>,
-    numbers: FxHashMap<Key, u32>,
+pub(crate) struct LivenessChecker<'a> {
+    global: &'a mut GlobalState,
+    checks: &'a mut PropertyChecker,
+    states: Vec<Node>,
+    ids: FxHashMap<StateKey, u32>,
     transitions: u64,
     states_max: u64,
     memory_max: u64,
     depth_max: u32,
 }
 
-impl<'a> Graph<'a> {
+impl<'a> LivenessChecker<'a> {
     pub(crate) fn new(
-        world: &'a mut World,
-        checks: &'a mut Checks,
+        global: &'a mut GlobalState,
+        checks: &'a mut PropertyChecker,
         limits: &rowlock_model::verdict::Limits,
-    ) -> Graph<'a> {
-        Graph {
-            world,
+    ) -> LivenessChecker<'a> {
+        LivenessChecker {
+            global,
             checks,
             states: Vec::new(),
-            numbers: FxHashMap::default(),
+            ids: FxHashMap::default(),
             transitions: 0,
             states_max: limits.states,
             memory_max: limits.memory_bytes,
@@ -102,79 +102,81 @@ impl<'a> Graph<'a> {
     /// Builds the graph and answers what is `wanted`.
     pub(crate) fn run(
         mut self,
-        wanted: &[Guarantee],
+        guarantees: &[Guarantee],
         progress: &mut OnProgress<'_>,
-    ) -> Result<Liveness, ExploreError> {
-        let mark = self.world.mark();
-        let detail = self.world.detail;
-        if wanted.contains(&Guarantee::NoStarvation) {
-            self.world.detail = Detail::Rows;
+    ) -> Result<LivenessResult, ExploreError> {
+        let mark = self.global.mark();
+        let detail = self.global.trace_detail;
+        if guarantees.contains(&Guarantee::NoStarvation) {
+            self.global.trace_detail = TraceLevel::Rows;
         }
         let built = self.build(progress);
-        self.world.detail = detail;
-        self.world.undo_to(mark);
+        self.global.trace_detail = detail;
+        self.global.undo_to(mark);
         match built {
             Ok(None) => {}
-            Ok(Some(limit)) => return Ok(Liveness::Stopped(limit)),
-            Err(Flaw::Error(error)) => return Err(error),
-            Err(Flaw::Unsupported(what)) => return Ok(Liveness::Unsupported(what)),
-            Err(Flaw::Violation { property, .. }) => {
+            Ok(Some(limit)) => return Ok(LivenessResult::Stopped(limit)),
+            Err(PathAbort::Error(error)) => return Err(error),
+            Err(PathAbort::Unsupported(what)) => return Ok(LivenessResult::Unsupported(what)),
+            Err(PathAbort::Violation { property, .. }) => {
                 unreachable!("the search before this one has missed a violation of `{property}`")
             }
         }
-        if wanted.contains(&Guarantee::CanFinish)
-            && let Some(found) = self.trap()
+        if guarantees.contains(&Guarantee::CanFinish)
+            && let Some(found) = self.find_trap()
         {
             return Ok(found);
         }
-        if wanted.contains(&Guarantee::NoStarvation)
-            && let Some(found) = self.starved()
+        if guarantees.contains(&Guarantee::NoStarvation)
+            && let Some(found) = self.find_starvation()
         {
             return Ok(found);
         }
-        if wanted.contains(&Guarantee::CanFinish) && !self.leads_to(&[End::Over])[0] {
-            return Ok(Liveness::Cut);
+        if guarantees.contains(&Guarantee::CanFinish)
+            && !self.can_reach(&[TerminalKind::Finished])[0]
+        {
+            return Ok(LivenessResult::Truncated);
         }
-        Ok(Liveness::Live)
+        Ok(LivenessResult::Holds)
     }
 
     /// Depth first over all states; the limit that was hit.
-    fn build(&mut self, progress: &mut OnProgress<'_>) -> Result<Option<String>, Flaw> {
-        let key = Key::from(self.world.fingerprint());
+    fn build(&mut self, progress: &mut OnProgress<'_>) -> Result<Option<String>, PathAbort> {
+        let key = StateKey::from(self.global.fingerprint());
         self.enter(key)?;
-        let mut path = vec![(0u32, self.world.mark(), self.choices(), 0usize)];
+        let mut path = vec![(0u32, self.global.mark(), self.choices(), 0usize)];
         while let Some((state, _, choices, next)) = path.last_mut() {
             let Some(choice) = choices.get(*next).copied() else {
                 if let Some((_, mark, ..)) = path.pop() {
-                    self.world.undo_to(mark);
+                    self.global.undo_to(mark);
                 }
                 continue;
             };
             *next += 1;
             let state = *state;
-            let mark = self.world.mark();
-            let before = self.world.db.committed_version();
-            self.world.recording = true;
-            let applied = self.world.apply(choice);
-            self.world.recording = false;
+            let mark = self.global.mark();
+            let before = self.global.db.committed_version();
+            self.global.recording = true;
+            let applied = self.global.apply(choice);
+            self.global.recording = false;
             applied?;
-            let answer = self.world.happened.answer.as_ref();
-            let refused = answer.and_then(Answer::error).is_some_and(|error| {
+            let response = self.global.effects.response.as_ref();
+            let rejected = response.and_then(Response::error).is_some_and(|error| {
                 matches!(
                     error.class,
                     ErrorClass::Serialization | ErrorClass::Deadlock | ErrorClass::Contention
                 )
             });
-            let ends_block = answer.is_some_and(|answer| match answer {
-                Answer::Exec(Ok(reply)) => &*reply.tag == "COMMIT",
-                Answer::Batch(Ok(batch)) => batch.replies.iter().any(|r| &*r.tag == "COMMIT"),
+            let ends_block = response.is_some_and(|response| match response {
+                Response::Exec(Ok(reply)) => &*reply.tag == "COMMIT",
+                Response::Batch(Ok(batch)) => batch.replies.iter().any(|r| &*r.tag == "COMMIT"),
                 _ => false,
             });
-            let changes = self.world.db.committed_version() != before;
-            let (finds, skipped) = skipping(&self.world.traces);
-            let process = self.world.process_of(choice);
-            let key = Key::from(self.world.fingerprint());
-            let known = self.numbers.get(&key).copied();
+            let changes = self.global.db.committed_version() != before;
+            let (finds, skipped) = skip_locked_outcome(&self.global.traces);
+            let process = self.global.process_of(choice);
+            let key = StateKey::from(self.global.fingerprint());
+            let known = self.ids.get(&key).copied();
             let to = match known {
                 Some(to) => to,
                 None => self.enter(key)?,
@@ -184,13 +186,13 @@ impl<'a> Graph<'a> {
                 choice,
                 process,
                 commits: ends_block || changes,
-                refused,
+                rejected,
                 skipped,
-                gets: changes || finds,
+                progresses: changes || finds,
             });
             self.transitions += 1;
             match known {
-                Some(_) => self.world.undo_to(mark),
+                Some(_) => self.global.undo_to(mark),
                 None => {
                     let choices = self.choices();
                     path.push((to, mark, choices, 0));
@@ -221,27 +223,27 @@ impl<'a> Graph<'a> {
 
     fn choices(&mut self) -> Vec<Choice> {
         let mut choices = Vec::new();
-        self.world.choices(&mut choices);
+        self.global.choices(&mut choices);
         choices
     }
 
-    fn enter(&mut self, key: Key) -> Result<u32, Flaw> {
+    fn enter(&mut self, key: StateKey) -> Result<u32, PathAbort> {
         let number = self.states.len() as u32;
-        self.numbers.insert(key, number);
+        self.ids.insert(key, number);
         let choices = self.choices();
         let work = choices.iter().any(|choice| is_work(*choice));
-        let ends = !work && !World::may_advance(&choices);
+        let ends = !work && !GlobalState::may_advance(&choices);
         let end = match ends {
-            true => Some(self.checks.end(self.world)?),
+            true => Some(self.checks.check_terminal(self.global)?),
             // Somebody may poll for one who sleeps.
-            false if self.world.budget.clock == 0 => Some(self.world.end()),
+            false if self.global.budget.clock == 0 => Some(self.global.terminal_kind()),
             false => None,
         };
-        let processes = self.world.processes.iter().enumerate();
+        let processes = self.global.processes.iter().enumerate();
         let running = processes
             .filter(|(_, process)| process.phase == Phase::Running)
             .fold(0u128, |all, (at, _)| all | 1 << (at % 128));
-        self.states.push(State {
+        self.states.push(Node {
             edges: Vec::new(),
             end,
             running,
@@ -251,29 +253,29 @@ impl<'a> Graph<'a> {
 
     /// The smallest schedule that leads to one of these states.
     fn smallest_path(&self, targets: &[u32]) -> Vec<Choice> {
-        let mut graph = graph::Graph::default();
+        let mut graph = graph::StateGraph::default();
         for (at, state) in self.states.iter().enumerate() {
             let edges = state.edges.iter();
             let edges: Vec<_> = edges.map(|edge| (edge.to, edge.choice.into())).collect();
-            graph.expand(at as u32, &edges);
+            graph.add_edges(at as u32, &edges);
         }
-        let world = &*self.world;
+        let global = &*self.global;
         graph.smallest_path(
             targets,
-            |choice| world.process_of(choice),
-            world.actors.len(),
+            |choice| global.process_of(choice),
+            global.actors.len(),
         )
     }
 
     /// Of each state, whether there is a way from it to such an end. Nobody can count on a fault.
-    fn leads_to(&self, ends: &[End]) -> Vec<bool> {
+    fn can_reach(&self, ends: &[TerminalKind]) -> Vec<bool> {
         let mut backward: Vec<Vec<u32>> = vec![Vec::new(); self.states.len()];
         for (from, state) in self.states.iter().enumerate() {
             for edge in state.edges.iter().filter(|edge| !is_fault(edge.choice)) {
                 backward[edge.to as usize].push(from as u32);
             }
         }
-        let is_end = |state: &State| state.end.is_some_and(|end| ends.contains(&end));
+        let is_end = |state: &Node| state.end.is_some_and(|end| ends.contains(&end));
         let mut good: Vec<bool> = self.states.iter().map(is_end).collect();
         let mut queue: Vec<u32> = (0..self.states.len() as u32)
             .filter(|at| good[*at as usize])
@@ -289,8 +291,8 @@ impl<'a> Graph<'a> {
     }
 
     /// A state from which no end can be reached.
-    fn trap(&self) -> Option<Liveness> {
-        let good = self.leads_to(&[End::Over, End::Cut]);
+    fn find_trap(&self) -> Option<LivenessResult> {
+        let good = self.can_reach(&[TerminalKind::Finished, TerminalKind::Truncated]);
         let bad: Vec<u32> = (0..self.states.len() as u32)
             .filter(|at| !good[*at as usize])
             .collect();
@@ -302,7 +304,7 @@ impl<'a> Graph<'a> {
             true => "no order of events leads to the end of all processes",
             false => "from here no order of events leads to the end of all processes",
         };
-        Some(Liveness::Violated(
+        Some(LivenessResult::Violated(
             Guarantee::CanFinish,
             detail.to_owned(),
             path,
@@ -311,8 +313,8 @@ impl<'a> Graph<'a> {
     }
 
     /// A fair loop in which somebody never gets on while others do.
-    fn starved(&self) -> Option<Liveness> {
-        let found = starvation::find(&self.states, self.world.actors.len());
+    fn find_starvation(&self) -> Option<LivenessResult> {
+        let found = starvation::find(&self.states, self.global.actors.len());
         let targets: Vec<u32> = found
             .iter()
             .flat_map(|f| f.states.iter().copied())
@@ -329,42 +331,42 @@ impl<'a> Graph<'a> {
         let found = found
             .iter()
             .find(|f| f.states.binary_search(&entry).is_ok())?;
-        let lap = found.lap(&self.states, entry);
-        let name = |process: usize| &*self.world.actors[process].name;
+        let cycle = found.shortest_cycle(&self.states, entry);
+        let name = |process: usize| &*self.global.actors[process].name;
         let others: Vec<&str> = found.others.iter().map(|other| name(*other)).collect();
-        let (first, last) = (path.len() + 1, path.len() + lap.len());
+        let (first, last) = (path.len() + 1, path.len() + cycle.len());
         let detail = format!(
             "events {first} to {last} can happen again and again: {} {} while {} commits",
-            name(found.who),
-            match found.how {
-                How::Refused => "is refused",
-                How::Waits => "waits",
-                How::Skipped => "finds every row locked",
+            name(found.victim),
+            match found.kind {
+                StarvationKind::Rejected => "is refused",
+                StarvationKind::Waits => "waits",
+                StarvationKind::Skipped => "finds every row locked",
             },
             others.join(", ")
         );
-        let matters = (path.len()..last).collect();
-        path.extend(lap);
-        Some(Liveness::Violated(
+        let relevant_events = (path.len()..last).collect();
+        path.extend(cycle);
+        Some(LivenessResult::Violated(
             Guarantee::NoStarvation,
             detail,
             path,
-            matters,
+            relevant_events,
         ))
     }
 }
 
 /// Whether `SKIP LOCKED` has found a row in a step, and whether it has not but has passed over one that it asks for.
-fn skipping(traces: &[(SessionId, Trace)]) -> (bool, bool) {
+fn skip_locked_outcome(traces: &[(SessionId, TraceEvent)]) -> (bool, bool) {
     let searches = traces.iter().filter_map(|(_, trace)| match trace {
-        Trace::Search(search) if search.skips => Some(search),
+        TraceEvent::Scan(search) if search.skips_locked => Some(search),
         _ => None,
     });
-    let finds = searches.clone().any(|search| search.finds);
+    let finds = searches.clone().any(|search| search.found_row);
     let misses = traces.iter().any(|(_, trace)| match trace {
-        Trace::Skipped { table, row } => searches
+        TraceEvent::Skipped { table, row } => searches
             .clone()
-            .any(|s| s.table == *table && s.condition.learn(row).is_some()),
+            .any(|s| s.table == *table && s.predicate.evaluate(row).is_some()),
         _ => false,
     });
     (finds, misses && !finds)

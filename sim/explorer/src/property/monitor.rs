@@ -7,11 +7,11 @@ use std::hash::Hash;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::{DbError, ErrorClass, Row, Value};
 
-use rowlock_engine::database::{Answer, StatementId};
+use rowlock_engine::database::{Response, StatementId};
 
 /// One thing that a monitor sees.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen<'a> {
+pub struct Observation<'a> {
     /// The choice that it comes from.
     pub choice: Choice,
     /// The process that acts or is acted upon; `None` for the clock and for the server.
@@ -19,12 +19,12 @@ pub struct Seen<'a> {
     /// Its name; empty if there is none.
     pub name: &'a str,
     /// What happened.
-    pub what: What<'a>,
+    pub kind: ObservationKind<'a>,
 }
 
 /// What happened.
 #[derive(Clone, Copy, Debug)]
-pub enum What<'a> {
+pub enum ObservationKind<'a> {
     /// A statement or script was sent and is answered, or began to wait; or a waiting one is
     /// answered now.
     Statement {
@@ -33,10 +33,10 @@ pub enum What<'a> {
         /// The name of the step, if the process named it.
         step: Option<&'a str>,
         /// The answer; `None` if it waits.
-        answer: Option<&'a Answer>,
+        response: Option<&'a Response>,
     },
     /// The process told it with [`rowlock_model::Host::note`].
-    Note {
+    Emitted {
         /// The name.
         name: &'a str,
         /// The values.
@@ -50,9 +50,9 @@ pub enum What<'a> {
 
 /// What a monitor says about what it saw.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Remark {
+pub enum MonitorResult {
     /// Nothing special.
-    Fine,
+    Ok,
     /// The thing that should happen at least once in an exploration has happened.
     Happened,
     /// The property does not hold; what was seen.
@@ -62,23 +62,23 @@ pub enum Remark {
 }
 
 /// Runs a query on the committed state.
-type Ask<'a> = dyn FnMut(&str, &[Value]) -> Result<Vec<Row>, DbError> + 'a;
+type QueryFn<'a> = dyn FnMut(&str, &[Value]) -> Result<Vec<Row>, DbError> + 'a;
 
 /// The committed state, for a monitor that asks.
-pub struct Inspect<'a> {
-    pub(crate) run: &'a mut Ask<'a>,
+pub struct CommittedState<'a> {
+    pub(crate) run: &'a mut QueryFn<'a>,
 }
 
-impl std::fmt::Debug for Inspect<'_> {
+impl std::fmt::Debug for CommittedState<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Inspect").finish_non_exhaustive()
     }
 }
 
-impl<'a> Inspect<'a> {
+impl<'a> CommittedState<'a> {
     /// Wraps a function that runs queries, so that a monitor can be tested without an explorer.
-    pub fn new(run: &'a mut Ask<'a>) -> Inspect<'a> {
-        Inspect { run }
+    pub fn new(run: &'a mut QueryFn<'a>) -> CommittedState<'a> {
+        CommittedState { run }
     }
 
     /// Runs a query on the committed state of this moment, outside every session.
@@ -100,16 +100,21 @@ pub trait Monitor {
     fn name(&self) -> &str;
 
     /// What it remembers before the first event.
-    fn start(&self) -> Self::State;
+    fn initial_state(&self) -> Self::State;
 
     /// Takes note of an event.
-    fn see(&self, state: &mut Self::State, seen: &Seen<'_>, db: &mut Inspect<'_>) -> Remark;
+    fn observe(
+        &self,
+        state: &mut Self::State,
+        observation: &Observation<'_>,
+        db: &mut CommittedState<'_>,
+    ) -> MonitorResult;
 
     /// Whether this event is none of its business: in no state would it remember anything of it or
     /// say anything about it. Such events need not be tried in every order; a monitor that cannot
     /// tell says no.
-    fn ignores(&self, seen: &Seen<'_>) -> bool {
-        let _ = seen;
+    fn ignores(&self, observation: &Observation<'_>) -> bool {
+        let _ = observation;
         false
     }
 
@@ -120,13 +125,13 @@ pub trait Monitor {
     }
 
     /// Judges a complete run: nothing is left to do, and every process is done or has crashed.
-    fn end(&self, state: &Self::State) -> Remark {
+    fn end(&self, state: &Self::State) -> MonitorResult {
         let _ = state;
-        Remark::Fine
+        MonitorResult::Ok
     }
 
     /// Whether [`end`](Self::end) says anything: then an exploration in which no run ends is vacuous.
-    fn judges_ends(&self) -> bool {
+    fn checks_end(&self) -> bool {
         false
     }
 
@@ -137,35 +142,40 @@ pub trait Monitor {
 }
 
 /// A [`Monitor`] whose states are numbered.
-pub(crate) trait NumberedMonitor {
+pub(crate) trait DynMonitor {
     fn name(&self) -> &str;
     fn must_happen(&self) -> bool;
-    fn judges_ends(&self) -> bool;
-    fn see(&mut self, state: u32, seen: &Seen<'_>, db: &mut Inspect<'_>) -> (u32, Remark);
-    fn ignores(&self, seen: &Seen<'_>) -> bool;
+    fn checks_end(&self) -> bool;
+    fn observe(
+        &mut self,
+        state: u32,
+        observation: &Observation<'_>,
+        db: &mut CommittedState<'_>,
+    ) -> (u32, MonitorResult);
+    fn ignores(&self, observation: &Observation<'_>) -> bool;
     fn is_symmetric(&self) -> bool;
-    fn end(&self, state: u32) -> Remark;
+    fn end(&self, state: u32) -> MonitorResult;
 }
 
 /// Numbers the states of a monitor in the order in which they come up; the first one is 0.
-pub(crate) struct Numbered<M: Monitor> {
+pub(crate) struct InternedMonitor<M: Monitor> {
     monitor: M,
     states: Vec<M::State>,
-    numbers: HashMap<M::State, u32>,
+    ids: HashMap<M::State, u32>,
 }
 
-impl<M: Monitor> Numbered<M> {
-    pub(crate) fn new(monitor: M) -> Numbered<M> {
-        let first = monitor.start();
-        Numbered {
-            numbers: HashMap::from([(first.clone(), 0)]),
+impl<M: Monitor> InternedMonitor<M> {
+    pub(crate) fn new(monitor: M) -> InternedMonitor<M> {
+        let first = monitor.initial_state();
+        InternedMonitor {
+            ids: HashMap::from([(first.clone(), 0)]),
             states: vec![first],
             monitor,
         }
     }
 }
 
-impl<M: Monitor> NumberedMonitor for Numbered<M> {
+impl<M: Monitor> DynMonitor for InternedMonitor<M> {
     fn name(&self) -> &str {
         self.monitor.name()
     }
@@ -174,43 +184,48 @@ impl<M: Monitor> NumberedMonitor for Numbered<M> {
         self.monitor.must_happen()
     }
 
-    fn ignores(&self, seen: &Seen<'_>) -> bool {
-        self.monitor.ignores(seen)
+    fn ignores(&self, observation: &Observation<'_>) -> bool {
+        self.monitor.ignores(observation)
     }
 
     fn is_symmetric(&self) -> bool {
         self.monitor.is_symmetric()
     }
 
-    fn judges_ends(&self) -> bool {
-        self.monitor.judges_ends()
+    fn checks_end(&self) -> bool {
+        self.monitor.checks_end()
     }
 
-    fn end(&self, state: u32) -> Remark {
+    fn end(&self, state: u32) -> MonitorResult {
         self.monitor.end(&self.states[state as usize])
     }
 
-    fn see(&mut self, state: u32, seen: &Seen<'_>, db: &mut Inspect<'_>) -> (u32, Remark) {
+    fn observe(
+        &mut self,
+        state: u32,
+        observation: &Observation<'_>,
+        db: &mut CommittedState<'_>,
+    ) -> (u32, MonitorResult) {
         let before = &self.states[state as usize];
         let mut after = before.clone();
-        let remark = self.monitor.see(&mut after, seen, db);
+        let result = self.monitor.observe(&mut after, observation, db);
         if after == *before {
-            return (state, remark);
+            return (state, result);
         }
         let next = self.states.len() as u32;
-        let number = *self.numbers.entry(after.clone()).or_insert(next);
+        let number = *self.ids.entry(after.clone()).or_insert(next);
         if number == next {
             self.states.push(after);
         }
-        (number, remark)
+        (number, result)
     }
 }
 
 /// When the query of a property must return no row, or one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum When {
+pub(crate) enum PropertyKind {
     /// No row, in any state.
-    Always,
+    Never,
     /// A row, in at least one state.
     Sometimes,
     /// No row, when nothing is left to do.
@@ -221,11 +236,11 @@ pub(crate) enum When {
 #[derive(Clone, Debug)]
 pub(crate) struct StateProperty {
     pub(crate) name: String,
-    pub(crate) when: When,
+    pub(crate) kind: PropertyKind,
     pub(crate) sql: String,
     pub(crate) query: StatementId,
     /// It was seen to depend on more than what is committed.
-    pub(crate) live: bool,
+    pub(crate) reads_uncommitted: bool,
 }
 
 /// The property that no statement ends as the victim of a deadlock.
@@ -239,20 +254,25 @@ impl Monitor for NoDeadlock {
         "no deadlock"
     }
 
-    fn start(&self) {}
+    fn initial_state(&self) {}
 
-    fn see(&self, (): &mut (), seen: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
-        match is_deadlock(seen) {
-            true => Remark::Violated(format!(
+    fn observe(
+        &self,
+        (): &mut (),
+        observation: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        match is_deadlock(observation) {
+            true => MonitorResult::Violated(format!(
                 "a statement of {} is ended to break a deadlock",
-                seen.name
+                observation.name
             )),
-            false => Remark::Fine,
+            false => MonitorResult::Ok,
         }
     }
 
-    fn ignores(&self, seen: &Seen<'_>) -> bool {
-        !is_deadlock(seen)
+    fn ignores(&self, observation: &Observation<'_>) -> bool {
+        !is_deadlock(observation)
     }
 
     fn is_symmetric(&self) -> bool {
@@ -260,60 +280,65 @@ impl Monitor for NoDeadlock {
     }
 }
 
-fn is_deadlock(seen: &Seen<'_>) -> bool {
-    let What::Statement {
-        answer: Some(answer),
+fn is_deadlock(observation: &Observation<'_>) -> bool {
+    let ObservationKind::Statement {
+        response: Some(response),
         ..
-    } = seen.what
+    } = observation.kind
     else {
         return false;
     };
-    let error = answer.error();
+    let error = response.error();
     error.is_some_and(|error| error.class == ErrorClass::Deadlock)
 }
 
 /// A monitor without memory, from a closure.
-pub struct Watch<F> {
+pub struct FnMonitor<F> {
     name: String,
     must_happen: bool,
-    see: F,
+    observe: F,
 }
 
-impl<F: Fn(&Seen<'_>) -> Remark> Watch<F> {
+impl<F: Fn(&Observation<'_>) -> MonitorResult> FnMonitor<F> {
     /// Calls `see` for each event.
-    pub fn new(name: impl Into<String>, see: F) -> Watch<F> {
-        Watch {
+    pub fn new(name: impl Into<String>, observe: F) -> FnMonitor<F> {
+        FnMonitor {
             name: name.into(),
             must_happen: false,
-            see,
+            observe,
         }
     }
 
     /// What `see` waits for must happen at least once.
     #[must_use]
-    pub fn must_happen(mut self) -> Watch<F> {
+    pub fn must_happen(mut self) -> FnMonitor<F> {
         self.must_happen = true;
         self
     }
 }
 
-impl<F> Debug for Watch<F> {
+impl<F> Debug for FnMonitor<F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Watch").field("name", &self.name).finish()
     }
 }
 
-impl<F: Fn(&Seen<'_>) -> Remark> Monitor for Watch<F> {
+impl<F: Fn(&Observation<'_>) -> MonitorResult> Monitor for FnMonitor<F> {
     type State = ();
 
     fn name(&self) -> &str {
         &self.name
     }
 
-    fn start(&self) {}
+    fn initial_state(&self) {}
 
-    fn see(&self, (): &mut (), seen: &Seen<'_>, _: &mut Inspect<'_>) -> Remark {
-        (self.see)(seen)
+    fn observe(
+        &self,
+        (): &mut (),
+        observation: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        (self.observe)(observation)
     }
 
     fn must_happen(&self) -> bool {

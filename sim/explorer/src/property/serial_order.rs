@@ -4,23 +4,25 @@ use std::collections::BTreeSet;
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Reply, Row};
+use rowlock_model::{QueryResult, Row};
 
-use super::serializability::{NAME, Step, Transaction};
-use crate::state::global::Flaw;
-use rowlock_engine::database::{Answer, Internal, Progress, Request};
+use super::serializability::{LoggedStatement, NAME, Transaction};
+use crate::state::global::PathAbort;
+use rowlock_engine::database::{Progress, Request, Response, ServerEvent};
 
 /// After so many beginnings of orders it gives up: there are exponentially many.
 const TRIED_MAX: usize = 50_000;
 
 /// The committed rows of all tables, sorted.
-pub(crate) fn contents(db: &mut BoxedEngine) -> Result<Vec<(String, Vec<String>)>, Flaw> {
+pub(crate) fn table_contents(
+    db: &mut BoxedEngine,
+) -> Result<Vec<(String, Vec<String>)>, PathAbort> {
     let mut all = Vec::new();
     for table in db.tables() {
         let sql = format!("SELECT * FROM {table}");
         let query = db.prepare(&sql);
         let rows = db.query(query, &[]);
-        let rows = rows.map_err(|error| Flaw::of_query(NAME, error))?;
+        let rows = rows.map_err(|error| PathAbort::from_query_error(NAME, error))?;
         all.push((table, sorted(&rows)));
     }
     Ok(all)
@@ -37,15 +39,16 @@ fn sorted(rows: &[Row]) -> Vec<String> {
 }
 
 /// Whether a statement was answered the same: rows as a set.
-fn is_same(a: &Answer, b: &Answer) -> bool {
-    let same_reply = |a: &Reply, b: &Reply| {
+fn is_equivalent(a: &Response, b: &Response) -> bool {
+    let same_reply = |a: &QueryResult, b: &QueryResult| {
         a.tag == b.tag && a.affected == b.affected && sorted(&a.rows) == sorted(&b.rows)
     };
     match (a, b) {
-        (Answer::Exec(Ok(a)), Answer::Exec(Ok(b))) => same_reply(a, b),
-        (Answer::Exec(Err(a)), Answer::Exec(Err(b))) => a.code == b.code,
-        (Answer::Batch(Ok(a)), Answer::Batch(Ok(b))) => {
-            let code = |batch: &rowlock_model::Batch| batch.error.as_ref().map(|e| e.code.clone());
+        (Response::Exec(Ok(a)), Response::Exec(Ok(b))) => same_reply(a, b),
+        (Response::Exec(Err(a)), Response::Exec(Err(b))) => a.code == b.code,
+        (Response::Batch(Ok(a)), Response::Batch(Ok(b))) => {
+            let code =
+                |batch: &rowlock_model::BatchResult| batch.error.as_ref().map(|e| e.code.clone());
             code(a) == code(b)
                 && a.replies.len() == b.replies.len()
                 && a.replies
@@ -58,61 +61,65 @@ fn is_same(a: &Answer, b: &Answer) -> bool {
 }
 
 /// A transaction with its statements.
-pub(crate) type Logged = (Transaction, Vec<Step>);
+pub(crate) type LoggedTransaction = (Transaction, Vec<LoggedStatement>);
 
 /// The search for a serial order.
-pub(crate) struct Orders<'a> {
-    pub(crate) logs: &'a [Vec<Logged>],
+pub(crate) struct SerialOrderSearch<'a> {
+    pub(crate) logs: &'a [Vec<LoggedTransaction>],
     pub(crate) requests: &'a [Request],
-    pub(crate) answers: &'a [Answer],
+    pub(crate) responses: &'a [Response],
     /// Knows the texts of statements.
-    pub(crate) texts: &'a BoxedEngine,
+    pub(crate) original_db: &'a BoxedEngine,
     pub(crate) db: &'a mut BoxedEngine,
     pub(crate) rows: &'a [(String, Vec<String>)],
     /// How far processes were, and in which state of the database, when an order was given up.
-    pub(crate) known: BTreeSet<(Vec<usize>, u128)>,
+    pub(crate) visited: BTreeSet<(Vec<usize>, u128)>,
     /// The first order that answers everybody the same, with rows that differ.
-    pub(crate) answered: Option<(Vec<usize>, String)>,
+    pub(crate) row_mismatch: Option<(Vec<usize>, String)>,
     pub(crate) order: Vec<usize>,
     /// The order that got furthest, and who is answered differently then.
-    pub(crate) last: Option<(Vec<usize>, String)>,
+    pub(crate) response_mismatch: Option<(Vec<usize>, String)>,
 }
 
-impl Orders<'_> {
+impl SerialOrderSearch<'_> {
     /// Whether this order of all transactions, by their processes, will do. Mostly that of their commits does.
-    pub(crate) fn fits(&mut self, mut order: impl Iterator<Item = usize>) -> Result<bool, Flaw> {
+    pub(crate) fn try_order(
+        &mut self,
+        mut order: impl Iterator<Item = usize>,
+    ) -> Result<bool, PathAbort> {
         let mark = self.db.mark();
-        let mut left: Vec<_> = self.logs.iter().map(|log| log.iter()).collect();
-        let is_answered = order.all(|process| {
-            left[process]
+        let mut remaining: Vec<_> = self.logs.iter().map(|log| log.iter()).collect();
+        let responses_match = order.all(|process| {
+            remaining[process]
                 .next()
                 .is_some_and(|transaction| self.run(transaction).is_none())
         });
-        let fits = is_answered && contents(self.db)? == self.rows;
+        let fits = responses_match && table_contents(self.db)? == self.rows;
         self.db.undo_to(mark);
         Ok(fits)
     }
 
     /// Whether what is left of the logs has a serial order from the present state on.
-    pub(crate) fn search(&mut self, done: &mut Vec<usize>) -> Result<bool, Flaw> {
-        let over = done.iter().zip(self.logs).all(|(n, log)| *n == log.len());
-        if over {
-            let rows = contents(self.db)?;
+    pub(crate) fn search(&mut self, done: &mut Vec<usize>) -> Result<bool, PathAbort> {
+        let is_complete = done.iter().zip(self.logs).all(|(n, log)| *n == log.len());
+        if is_complete {
+            let rows = table_contents(self.db)?;
             if rows == self.rows {
                 return Ok(true);
             }
-            if self.answered.is_none() {
-                self.answered = Some((self.order.clone(), difference(self.rows, &rows)));
+            if self.row_mismatch.is_none() {
+                self.row_mismatch =
+                    Some((self.order.clone(), describe_difference(self.rows, &rows)));
             }
             return Ok(false);
         }
-        if !self.known.insert((done.clone(), self.db.fingerprint())) {
+        if !self.visited.insert((done.clone(), self.db.fingerprint())) {
             return Ok(false);
         }
-        if self.known.len() > TRIED_MAX {
+        if self.visited.len() > TRIED_MAX {
             let what =
                 format!("the guarantee `{NAME}` of a run with more than {TRIED_MAX} orders to try");
-            return Err(Flaw::not_modelled(what));
+            return Err(PathAbort::unsupported(what));
         }
         for process in 0..self.logs.len() {
             let Some(transaction) = self.logs[process].get(done[process]) else {
@@ -130,8 +137,8 @@ impl Orders<'_> {
                 }
                 Some(different) => {
                     let further = |(order, _): &(Vec<usize>, _)| order.len() < self.order.len();
-                    if self.last.as_ref().is_none_or(further) {
-                        self.last = Some((self.order.clone(), different));
+                    if self.response_mismatch.as_ref().is_none_or(further) {
+                        self.response_mismatch = Some((self.order.clone(), different));
                     }
                     false
                 }
@@ -146,30 +153,30 @@ impl Orders<'_> {
     }
 
     /// Runs a transaction; says what is answered differently.
-    fn run(&mut self, (transaction, steps): &Logged) -> Option<String> {
+    fn run(&mut self, (transaction, steps): &LoggedTransaction) -> Option<String> {
         let session = transaction.session;
         for step in steps {
-            self.db.repeat(session, step.chance);
+            self.db.replay_inputs(session, step.volatile_inputs);
             self.db.set_now_micros(step.start_micros);
             let (request, text) = match &self.requests[step.request as usize] {
                 Request::Exec(statement, args) => {
-                    let text = self.texts.text(*statement);
+                    let text = self.original_db.text(*statement);
                     let statement = self.db.prepare(&text);
                     (Request::Exec(statement, args.clone()), text)
                 }
                 Request::Batch(text) => (Request::Batch(text.clone()), text.clone()),
             };
-            let expected = &self.answers[step.answer as usize];
+            let expected = &self.responses[step.response as usize];
             match self.submit(session, &request, step.end_micros) {
-                Progress::Done(answer) if is_same(&answer, expected) => {}
-                Progress::Done(answer) => {
+                Progress::Done(response) if is_equivalent(&response, expected) => {}
+                Progress::Done(response) => {
                     return Some(format!(
                         "`{text}` is answered {} and not {}",
-                        crate::search::replay::outcome_of(&answer),
-                        crate::search::replay::outcome_of(expected)
+                        crate::search::replay::response_outcome(&response),
+                        crate::search::replay::response_outcome(expected)
                     ));
                 }
-                Progress::Waits | Progress::Pauses => return Some(format!("`{text}` waits")),
+                Progress::Blocked | Progress::Paused => return Some(format!("`{text}` waits")),
             }
         }
         if transaction.closes {
@@ -186,28 +193,29 @@ impl Orders<'_> {
         let mut progress = self.db.submit(session, request);
         while !matches!(progress, Progress::Done(_)) {
             let mut pending = Vec::new();
-            if progress == Progress::Waits {
+            if progress == Progress::Blocked {
                 self.db.set_now_micros(end_micros);
             }
             self.db.pending(&mut pending);
-            let goes_on = [
-                Internal::Resume(session),
-                Internal::Continue(session),
-                Internal::Expire(session),
+            let resume_events = [
+                ServerEvent::Resume(session),
+                ServerEvent::Continue(session),
+                ServerEvent::Expire(session),
             ];
             let Some(event) = pending.into_iter().find(|event| {
-                goes_on.contains(event) || matches!(event, Internal::Route(of, _) if *of == session)
+                resume_events.contains(event)
+                    || matches!(event, ServerEvent::Route(of, _) if *of == session)
             }) else {
                 break;
             };
-            progress = self.db.internal(event);
+            progress = self.db.apply_event(event);
         }
         progress
     }
 }
 
 /// The first table whose rows differ, as they are in the serial run.
-fn difference(run: &[(String, Vec<String>)], serial: &[(String, Vec<String>)]) -> String {
+fn describe_difference(run: &[(String, Vec<String>)], serial: &[(String, Vec<String>)]) -> String {
     let differs = serial
         .iter()
         .find(|table| !run.contains(table))

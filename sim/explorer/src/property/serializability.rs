@@ -28,11 +28,11 @@ use rowlock_model::ErrorClass;
 use rowlock_model::schedule::SessionId;
 use rustc_hash::FxHashMap;
 
-use super::serial_order::{Logged, Orders, contents};
-use crate::state::global::{Flaw, World, open_session};
+use super::serial_order::{LoggedTransaction, SerialOrderSearch, table_contents};
+use crate::state::global::{GlobalState, PathAbort, open_session};
 use crate::state::hash::mix;
-use rowlock_engine::database::{Answer, Progress, Request};
-use rowlock_engine::trace::{Chance, Detail, Trace};
+use rowlock_engine::database::{Progress, Request, Response};
+use rowlock_engine::trace::{TraceEvent, TraceLevel, VolatileInputs};
 use rowlock_engine::world::Digest;
 
 /// The name of the property.
@@ -43,13 +43,13 @@ type LogId = u32;
 
 /// One statement of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Step {
+pub(crate) struct LoggedStatement {
     pub(crate) request: u32,
-    pub(crate) answer: u32,
+    pub(crate) response: u32,
     /// When it began, and when it was answered.
     pub(crate) start_micros: i64,
     pub(crate) end_micros: i64,
-    pub(crate) chance: Chance,
+    pub(crate) volatile_inputs: VolatileInputs,
 }
 
 /// What a session has done that nobody comes between in a serial run.
@@ -65,29 +65,29 @@ pub(crate) struct Transaction {
 
 /// What a session has done in its open transaction, and what it is at.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Open {
+struct SessionLog {
     log: LogId,
     /// The request under way, and 1.
-    flight: u32,
+    pending_request: u32,
     /// When that began; the server has it in its own state.
     start_micros: i64,
-    chance: Chance,
+    volatile_inputs: VolatileInputs,
     /// How transactions have ended since the log began.
-    ends: Ends,
+    ends: TransactionEnds,
     /// Its last transaction has left it with locks.
     keeps_locks: bool,
 }
 
 /// Ends of transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Ends {
+struct TransactionEnds {
     committed: bool,
     rolled_back: bool,
     /// See [`Transaction::is_inexact`].
     is_inexact: bool,
 }
 
-impl Ends {
+impl TransactionEnds {
     fn add(&mut self, commits: bool) {
         self.is_inexact |= self.committed || self.rolled_back;
         self.committed |= commits;
@@ -95,67 +95,68 @@ impl Ends {
     }
 }
 
-enum Old {
-    Line(usize, Open),
+enum UndoEntry {
+    Session(usize, SessionLog),
     Process(usize, LogId),
 }
 
 /// Things by number.
 #[derive(Debug)]
-struct Numbers<T> {
+struct Interner<T> {
     list: Vec<T>,
-    numbers: FxHashMap<T, u32>,
+    ids: FxHashMap<T, u32>,
 }
 
-impl<T: Clone + Eq + Hash> Numbers<T> {
-    fn new() -> Numbers<T> {
-        Numbers {
+impl<T: Clone + Eq + Hash> Interner<T> {
+    fn new() -> Interner<T> {
+        Interner {
             list: Vec::new(),
-            numbers: FxHashMap::default(),
+            ids: FxHashMap::default(),
         }
     }
 
-    fn number(&mut self, thing: T) -> u32 {
-        if let Some(known) = self.numbers.get(&thing) {
+    fn intern(&mut self, value: T) -> u32 {
+        if let Some(known) = self.ids.get(&value) {
             return *known;
         }
         let number = self.list.len() as u32;
-        self.list.push(thing.clone());
-        self.numbers.insert(thing, number);
+        self.list.push(value.clone());
+        self.ids.insert(value, number);
         number
     }
 }
 
 /// The logs of all processes.
-pub(crate) struct Serial {
+pub(crate) struct SerializabilityChecker {
     /// The database before anything happened, with the sessions open.
-    start: BoxedEngine,
-    requests: Numbers<Request>,
-    answers: Numbers<Answer>,
+    initial_db: BoxedEngine,
+    requests: Interner<Request>,
+    responses: Interner<Response>,
     /// Statements after others: numbered from 1.
-    steps: Numbers<(LogId, Step)>,
+    steps: Interner<(LogId, LoggedStatement)>,
     /// Transactions after others: numbered from 1.
-    transactions: Numbers<(LogId, Transaction)>,
-    lines: Vec<Open>,
+    transactions: Interner<(LogId, Transaction)>,
+    sessions: Vec<SessionLog>,
     processes: Vec<LogId>,
-    journal: Vec<Old>,
+    journal: Vec<UndoEntry>,
     hash: u128,
     /// What became of outcomes that were judged before.
-    judged: FxHashMap<(Vec<LogId>, u128), Option<String>>,
+    cache: FxHashMap<(Vec<LogId>, u128), Option<String>>,
     /// The line that the present step has answered, and how.
-    answered: Option<(usize, Answer)>,
+    last_response: Option<(usize, Response)>,
 }
 
-const LINE: u64 = 0x7365_7231;
+const SESSION: u64 = 0x7365_7231;
 const PROCESS: u64 = 0x7365_7232;
 
-impl Open {
+impl SessionLog {
     fn hash(self, at: usize) -> u128 {
-        let known = |open: Open| (open.log, open.chance, open.ends, open.keeps_locks);
-        if known(self) == known(Open::default()) {
+        let known =
+            |open: SessionLog| (open.log, open.volatile_inputs, open.ends, open.keeps_locks);
+        if known(self) == known(SessionLog::default()) {
             return 0;
         }
-        let mut digest = Digest::new(LINE);
+        let mut digest = Digest::new(SESSION);
         (at, known(self)).hash(&mut digest);
         digest.finish128()
     }
@@ -168,25 +169,25 @@ fn process_hash(at: usize, log: LogId) -> u128 {
     }
 }
 
-impl Serial {
-    pub(crate) fn new(start: BoxedEngine, processes: usize) -> Serial {
-        Serial {
-            start,
-            requests: Numbers::new(),
-            answers: Numbers::new(),
-            steps: Numbers::new(),
-            transactions: Numbers::new(),
-            lines: Vec::new(),
+impl SerializabilityChecker {
+    pub(crate) fn new(start: BoxedEngine, processes: usize) -> SerializabilityChecker {
+        SerializabilityChecker {
+            initial_db: start,
+            requests: Interner::new(),
+            responses: Interner::new(),
+            steps: Interner::new(),
+            transactions: Interner::new(),
+            sessions: Vec::new(),
             processes: vec![0; processes],
             journal: Vec::new(),
             hash: 0,
-            judged: FxHashMap::default(),
-            answered: None,
+            cache: FxHashMap::default(),
+            last_response: None,
         }
     }
 }
 
-impl Serial {
+impl SerializabilityChecker {
     pub(crate) fn mark(&self) -> usize {
         self.journal.len()
     }
@@ -194,8 +195,8 @@ impl Serial {
     pub(crate) fn undo_to(&mut self, mark: usize) {
         while self.journal.len() > mark {
             match self.journal.pop() {
-                Some(Old::Line(at, old)) => self.put_line(at, old),
-                Some(Old::Process(at, old)) => self.put_process(at, old),
+                Some(UndoEntry::Session(at, old)) => self.put_session(at, old),
+                Some(UndoEntry::Process(at, old)) => self.put_process(at, old),
                 None => break,
             }
         }
@@ -206,15 +207,15 @@ impl Serial {
     }
 
     /// How many numbers were given out that the hash depends on.
-    pub(crate) fn numbered(&self) -> usize {
+    pub(crate) fn assigned_id_count(&self) -> usize {
         self.requests.list.len()
-            + self.answers.list.len()
+            + self.responses.list.len()
             + self.steps.list.len()
             + self.transactions.list.len()
     }
 
-    fn put_line(&mut self, at: usize, new: Open) {
-        let old = std::mem::replace(&mut self.lines[at], new);
+    fn put_session(&mut self, at: usize, new: SessionLog) {
+        let old = std::mem::replace(&mut self.sessions[at], new);
         self.hash = self.hash.wrapping_sub(old.hash(at));
         self.hash = self.hash.wrapping_add(new.hash(at));
     }
@@ -225,33 +226,34 @@ impl Serial {
         self.hash = self.hash.wrapping_add(process_hash(at, new));
     }
 
-    fn set_line(&mut self, at: usize, new: Open) {
-        if self.lines.len() <= at {
-            self.lines.resize(at + 1, Open::default());
+    fn set_session(&mut self, at: usize, new: SessionLog) {
+        if self.sessions.len() <= at {
+            self.sessions.resize(at + 1, SessionLog::default());
         }
-        if self.lines[at] != new {
-            self.journal.push(Old::Line(at, self.lines[at]));
-            self.put_line(at, new);
+        if self.sessions[at] != new {
+            self.journal.push(UndoEntry::Session(at, self.sessions[at]));
+            self.put_session(at, new);
         }
     }
 
     fn set_process(&mut self, at: usize, new: LogId) {
-        self.journal.push(Old::Process(at, self.processes[at]));
+        self.journal
+            .push(UndoEntry::Process(at, self.processes[at]));
         self.put_process(at, new);
     }
 
-    fn line(&self, at: usize) -> Open {
-        self.lines.get(at).copied().unwrap_or_default()
+    fn session(&self, at: usize) -> SessionLog {
+        self.sessions.get(at).copied().unwrap_or_default()
     }
 
     /// A session is given a request.
-    pub(crate) fn sent(&mut self, line: usize, request: &Request, start_micros: i64) {
-        let flight = self.requests.number(request.clone()) + 1;
-        let old = self.line(line);
-        self.set_line(
-            line,
-            Open {
-                flight,
+    pub(crate) fn record_request(&mut self, conn: usize, request: &Request, start_micros: i64) {
+        let pending_request = self.requests.intern(request.clone()) + 1;
+        let old = self.session(conn);
+        self.set_session(
+            conn,
+            SessionLog {
+                pending_request,
                 start_micros,
                 ..old
             },
@@ -259,11 +261,11 @@ impl Serial {
     }
 
     /// The things of a list in the order in which they came, given the number of the last one.
-    fn in_order<T: Copy>(list: &[(LogId, T)], mut last: LogId) -> Vec<T> {
+    fn collect_list<T: Copy>(list: &[(LogId, T)], mut last: LogId) -> Vec<T> {
         let mut found = Vec::new();
         while last > 0 {
-            let (before, thing) = list[last as usize - 1];
-            found.push(thing);
+            let (before, value) = list[last as usize - 1];
+            found.push(value);
             last = before;
         }
         found.reverse();
@@ -272,7 +274,7 @@ impl Serial {
 }
 
 /// Whether a request was refused for the sake of somebody else: alone, it would not be.
-fn is_refused(answer: &Answer) -> bool {
+fn is_concurrency_error(answer: &Response) -> bool {
     answer.error().is_some_and(|error| {
         matches!(
             error.class,
@@ -286,54 +288,62 @@ fn is_refused(answer: &Answer) -> bool {
     })
 }
 
-fn not_modelled(what: &str) -> Flaw {
-    Flaw::not_modelled(format!("the guarantee `{NAME}` with {what}"))
+fn unsupported(what: &str) -> PathAbort {
+    PathAbort::unsupported(format!("the guarantee `{NAME}` with {what}"))
 }
 
 const INEXACT: &str =
     "a script or a chain of transactions, in a run that has no serial order if they stay together";
 
-impl World {
+impl GlobalState {
     /// Keeps the logs of committed transactions from now on. The processes have not begun yet.
-    pub(crate) fn keep_logs(&mut self) {
+    pub(crate) fn enable_transaction_logs(&mut self) {
         let start = self.db.clone();
-        self.serial = Some(Box::new(Serial::new(start, self.actors.len())));
-        self.detail = self.detail.max(Detail::Transactions);
+        self.serial = Some(Box::new(SerializabilityChecker::new(
+            start,
+            self.actors.len(),
+        )));
+        self.trace_detail = self.trace_detail.max(TraceLevel::Transactions);
     }
 
     /// The server has gone on with the request of a session.
-    pub(crate) fn note_progress(&mut self, line: usize, progress: &Progress) {
+    pub(crate) fn record_progress(&mut self, conn: usize, progress: &Progress) {
         if let (Some(serial), Progress::Done(answer)) = (&mut self.serial, progress) {
-            serial.answered = Some((line, answer.clone()));
+            serial.last_response = Some((conn, answer.clone()));
         }
     }
 
     /// After a step: takes over what it has answered, and which transactions and sessions it has ended.
-    pub(crate) fn extend_logs(&mut self) -> Result<(), Flaw> {
+    pub(crate) fn extend_logs(&mut self) -> Result<(), PathAbort> {
         let Some(mut serial) = self.serial.take() else {
             return Ok(());
         };
-        let mut answered = serial.answered.take();
-        let extended = (0..self.lines.len()).try_for_each(|at| {
-            let mut open = serial.line(at);
+        let mut answered = serial.last_response.take();
+        let extended = (0..self.connections.len()).try_for_each(|at| {
+            let mut open = serial.session(at);
             self.log_traces(&mut serial, at, &mut open)?;
-            if let Some((_, answer)) = answered.take_if(|(line, _)| *line == at) {
-                self.log_answer(&mut serial, at, &mut open, answer);
+            if let Some((_, answer)) = answered.take_if(|(conn, _)| *conn == at) {
+                self.log_response(&mut serial, at, &mut open, answer);
             }
-            if self.db.is_gone(self.server_id(at)) {
+            if self.db.is_terminated(self.server_id(at)) {
                 self.log_end(&mut serial, at, std::mem::take(&mut open))?;
             }
-            serial.set_line(at, open);
+            serial.set_session(at, open);
             Ok(())
         });
         self.serial = Some(serial);
         extended
     }
 
-    fn log_traces(&self, serial: &mut Serial, at: usize, open: &mut Open) -> Result<(), Flaw> {
+    fn log_traces(
+        &self,
+        serial: &mut SerializabilityChecker,
+        at: usize,
+        open: &mut SessionLog,
+    ) -> Result<(), PathAbort> {
         let server = self.server_id(at);
         let request = open
-            .flight
+            .pending_request
             .checked_sub(1)
             .map(|number| &serial.requests.list[number as usize]);
         let mut is_ahead = match request {
@@ -342,59 +352,73 @@ impl World {
         };
         for (_, trace) in self.traces.iter().filter(|(of, _)| *of == server) {
             match trace {
-                Trace::Committed(_) => open.ends.add(true),
-                Trace::RolledBack => open.ends.add(false),
-                Trace::Implicit if std::mem::take(&mut is_ahead) && open.log != 0 => {
+                TraceEvent::Committed(_) => open.ends.add(true),
+                TraceEvent::RolledBack => open.ends.add(false),
+                TraceEvent::ImplicitCommit if std::mem::take(&mut is_ahead) && open.log != 0 => {
                     self.log_commit(serial, at, open, false);
                 }
-                Trace::Prepared(_) => return Err(not_modelled("PREPARE TRANSACTION")),
-                Trace::Began(micros) => open.start_micros = *micros,
-                Trace::Routed(backend) => open.chance.backend = Some(*backend),
-                Trace::Draws(drawn) => open.chance.drawn = open.chance.drawn.or(Some(*drawn)),
+                TraceEvent::Prepared(_) => return Err(unsupported("PREPARE TRANSACTION")),
+                TraceEvent::Began(micros) => open.start_micros = *micros,
+                TraceEvent::Routed(backend) => open.volatile_inputs.backend = Some(*backend),
+                TraceEvent::RandomDraw(drawn) => {
+                    open.volatile_inputs.drawn = open.volatile_inputs.drawn.or(Some(*drawn))
+                }
                 _ => {}
             }
         }
         Ok(())
     }
 
-    fn log_answer(&self, serial: &mut Serial, at: usize, open: &mut Open, answer: Answer) {
-        let Some(request) = std::mem::take(&mut open.flight).checked_sub(1) else {
+    fn log_response(
+        &self,
+        serial: &mut SerializabilityChecker,
+        at: usize,
+        open: &mut SessionLog,
+        answer: Response,
+    ) {
+        let Some(request) = std::mem::take(&mut open.pending_request).checked_sub(1) else {
             return;
         };
         let server = self.server_id(at);
-        let is_there = !self.db.is_gone(server);
-        let chance = std::mem::take(&mut open.chance);
+        let is_connected = !self.db.is_terminated(server);
+        let volatile_inputs = std::mem::take(&mut open.volatile_inputs);
         let is_undone = open.ends.rolled_back || answer.error().is_some();
-        let is_in_part = matches!(&answer, Answer::Batch(Ok(batch)) if !batch.replies.is_empty());
-        open.ends.is_inexact |= is_refused(&answer) && is_in_part;
-        if !is_refused(&answer) || is_in_part {
-            let step = Step {
+        let is_partial = matches!(&answer, Response::Batch(Ok(batch)) if !batch.replies.is_empty());
+        open.ends.is_inexact |= is_concurrency_error(&answer) && is_partial;
+        if !is_concurrency_error(&answer) || is_partial {
+            let step = LoggedStatement {
                 request,
-                answer: serial.answers.number(answer),
+                response: serial.responses.intern(answer),
                 start_micros: open.start_micros,
                 end_micros: self.db.now_micros(),
-                chance,
+                volatile_inputs,
             };
-            open.log = serial.steps.number((open.log, step)) + 1;
+            open.log = serial.steps.intern((open.log, step)) + 1;
         }
-        if is_there && self.db.has_transaction(server) {
+        if is_connected && self.db.has_transaction(server) {
             return;
         }
         if open.ends.committed || !is_undone {
             self.log_commit(serial, at, open, false);
         }
-        *open = Open {
-            keeps_locks: match is_there {
-                true => !self.db.leftovers(server).is_empty(),
+        *open = SessionLog {
+            keeps_locks: match is_connected {
+                true => !self.db.held_resources(server).is_empty(),
                 false => open.keeps_locks,
             },
-            ..Open::default()
+            ..SessionLog::default()
         };
     }
 
     /// The log of a session goes into that of its process.
-    fn log_commit(&self, serial: &mut Serial, at: usize, open: &mut Open, closes: bool) {
-        let process = usize::from(self.lines[at].process);
+    fn log_commit(
+        &self,
+        serial: &mut SerializabilityChecker,
+        at: usize,
+        open: &mut SessionLog,
+        closes: bool,
+    ) {
+        let process = usize::from(self.connections[at].process);
         let transaction = Transaction {
             session: self.server_id(at),
             steps: std::mem::take(&mut open.log),
@@ -402,96 +426,110 @@ impl World {
             closes,
         };
         let before = serial.processes[process];
-        let after = serial.transactions.number((before, transaction)) + 1;
+        let after = serial.transactions.intern((before, transaction)) + 1;
         serial.set_process(process, after);
     }
 
     /// A session is gone: with it goes what it has not committed, and its locks.
-    fn log_end(&self, serial: &mut Serial, at: usize, mut open: Open) -> Result<(), Flaw> {
-        if open.ends.committed && open.flight != 0 {
-            return Err(not_modelled(INEXACT));
+    fn log_end(
+        &self,
+        serial: &mut SerializabilityChecker,
+        at: usize,
+        mut open: SessionLog,
+    ) -> Result<(), PathAbort> {
+        if open.ends.committed && open.pending_request != 0 {
+            return Err(unsupported(INEXACT));
         }
         if open.ends.committed {
             self.log_commit(serial, at, &mut open, true);
         } else if open.keeps_locks {
-            self.log_commit(serial, at, &mut Open::default(), true);
+            self.log_commit(serial, at, &mut SessionLog::default(), true);
         }
         Ok(())
     }
 
     /// Whether the run that led here is equal to a serial one; nothing is left to do.
-    pub(crate) fn judge_serial(&mut self) -> Result<(), Flaw> {
+    pub(crate) fn check_serializable(&mut self) -> Result<(), PathAbort> {
         let Some(mut serial) = self.serial.take() else {
             return Ok(());
         };
-        let judged = self.judge_with(&mut serial);
+        let result = self.find_serial_violation(&mut serial);
         self.serial = Some(serial);
-        match judged? {
+        match result? {
             None => Ok(()),
-            Some(detail) => Err(Flaw::Violation {
+            Some(detail) => Err(PathAbort::Violation {
                 property: NAME.to_owned(),
                 detail,
             }),
         }
     }
 
-    fn judge_with(&mut self, serial: &mut Serial) -> Result<Option<String>, Flaw> {
-        if serial.lines.iter().any(|open| open.ends.committed) {
-            return Err(not_modelled(
+    fn find_serial_violation(
+        &mut self,
+        serial: &mut SerializabilityChecker,
+    ) -> Result<Option<String>, PathAbort> {
+        if serial.sessions.iter().any(|open| open.ends.committed) {
+            return Err(unsupported(
                 "a script or a chain of transactions that does not end",
             ));
         }
-        let rows = contents(&mut self.db)?;
-        let mut digest = Digest::new(LINE);
+        let rows = table_contents(&mut self.db)?;
+        let mut digest = Digest::new(SESSION);
         rows.hash(&mut digest);
         let key = (serial.processes.clone(), digest.finish128());
-        if let Some(known) = serial.judged.get(&key) {
+        if let Some(known) = serial.cache.get(&key) {
             return Ok(known.clone());
         }
         let logs = serial.processes.iter().map(|log| {
-            let transactions = Serial::in_order(&serial.transactions.list, *log);
+            let transactions =
+                SerializabilityChecker::collect_list(&serial.transactions.list, *log);
             transactions
                 .into_iter()
-                .map(|t| (t, Serial::in_order(&serial.steps.list, t.steps)))
+                .map(|t| {
+                    (
+                        t,
+                        SerializabilityChecker::collect_list(&serial.steps.list, t.steps),
+                    )
+                })
                 .collect()
         });
-        let logs: Vec<Vec<Logged>> = logs.collect();
+        let logs: Vec<Vec<LoggedTransaction>> = logs.collect();
         let count = logs.iter().flatten().filter(|(t, _)| t.steps != 0).count();
-        let mark = serial.start.mark();
+        let mark = serial.initial_db.mark();
         // Sessions that were opened on the way get the same numbers in the copy.
         let first: usize = self.actors.iter().map(|actor| actor.sessions).sum();
-        for line in &self.lines[first..] {
-            let actor = &self.actors[usize::from(line.process)];
-            open_session(&mut serial.start, actor, line.local)?;
+        for conn in &self.connections[first..] {
+            let actor = &self.actors[usize::from(conn.process)];
+            open_session(&mut serial.initial_db, actor, conn.local)?;
         }
-        let mut orders = Orders {
+        let mut orders = SerialOrderSearch {
             logs: &logs,
             requests: &serial.requests.list,
-            answers: &serial.answers.list,
-            texts: &self.db,
-            db: &mut serial.start,
+            responses: &serial.responses.list,
+            original_db: &self.db,
+            db: &mut serial.initial_db,
             rows: &rows,
-            known: BTreeSet::new(),
-            answered: None,
+            visited: BTreeSet::new(),
+            row_mismatch: None,
             order: Vec::new(),
-            last: None,
+            response_mismatch: None,
         };
         let commits = serial.journal.iter().filter_map(|old| match old {
-            Old::Process(process, _) => Some(*process),
-            Old::Line(..) => None,
+            UndoEntry::Process(process, _) => Some(*process),
+            UndoEntry::Session(..) => None,
         });
-        let found = orders.fits(commits)? || orders.search(&mut vec![0; logs.len()])?;
-        let (answered, last) = (orders.answered.take(), orders.last.take());
-        serial.start.undo_to(mark);
+        let found = orders.try_order(commits)? || orders.search(&mut vec![0; logs.len()])?;
+        let (answered, last) = (orders.row_mismatch.take(), orders.response_mismatch.take());
+        serial.initial_db.undo_to(mark);
         if !found && logs.iter().flatten().any(|(t, _)| t.is_inexact) {
-            return Err(not_modelled(INEXACT));
+            return Err(unsupported(INEXACT));
         }
-        let detail = (!found).then(|| self.explain(count, answered, last));
-        serial.judged.insert(key, detail.clone());
+        let detail = (!found).then(|| self.describe_serial_violation(count, answered, last));
+        serial.cache.insert(key, detail.clone());
         Ok(detail)
     }
 
-    fn explain(
+    fn describe_serial_violation(
         &self,
         count: usize,
         answered: Option<(Vec<usize>, String)>,

@@ -13,27 +13,27 @@ use std::collections::VecDeque;
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
 
-use super::liveness::{Edge, State};
+use super::liveness::{Edge, Node};
 use crate::state::choices::is_work;
 
 /// How a process is kept from getting on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum How {
+pub(crate) enum StarvationKind {
     /// It is refused again and again.
-    Refused,
+    Rejected,
     /// It never acts.
     Waits,
     /// `SKIP LOCKED` gives it nothing; it may commit that.
     Skipped,
 }
 
-impl How {
+impl StarvationKind {
     /// Whether this befalls the process that acts.
-    fn befalls(self, edge: &Edge) -> bool {
+    fn occurs_on(self, edge: &Edge) -> bool {
         match self {
-            How::Refused => edge.refused,
-            How::Waits => false,
-            How::Skipped => edge.skipped,
+            StarvationKind::Rejected => edge.rejected,
+            StarvationKind::Waits => false,
+            StarvationKind::Skipped => edge.skipped,
         }
     }
 }
@@ -42,8 +42,8 @@ impl How {
 #[derive(Clone, Debug)]
 pub(crate) struct Starvation {
     /// Who starves.
-    pub(crate) who: usize,
-    pub(crate) how: How,
+    pub(crate) victim: usize,
+    pub(crate) kind: StarvationKind,
     /// Who commits meanwhile.
     pub(crate) others: Vec<usize>,
     /// In ascending order.
@@ -53,28 +53,33 @@ pub(crate) struct Starvation {
 }
 
 /// A state on the way round a loop, and what the loop has shown so far.
-type Place = (u32, u128);
+type CycleNode = (u32, u128);
 
 /// Everybody who may starve, and where.
-pub(crate) fn find(states: &[State], processes: usize) -> Vec<Starvation> {
+pub(crate) fn find(states: &[Node], processes: usize) -> Vec<Starvation> {
     let mut found = Vec::new();
-    for who in 0..processes {
-        for how in [How::Refused, How::Waits, How::Skipped] {
-            let stays = |edge: &Edge| stays(edge, who, how);
-            let parts = loops(states, &stays);
-            found.extend(parts.into_iter().filter_map(|part| {
-                let seen = Seen::of(states, &part, processes, how, &stays);
-                let is_running = seen.running & (1 << (who % 128)) != 0;
-                let starves =
-                    seen.is_fair() && is_running && (seen.refused[who] || how == How::Waits);
+    for victim in 0..processes {
+        for kind in [
+            StarvationKind::Rejected,
+            StarvationKind::Waits,
+            StarvationKind::Skipped,
+        ] {
+            let allows = |edge: &Edge| is_allowed(edge, victim, kind);
+            let components = strongly_connected_components(states, &allows);
+            found.extend(components.into_iter().filter_map(|component| {
+                let summary = ComponentSummary::new(states, &component, processes, kind, &allows);
+                let is_running = summary.running & (1 << (victim % 128)) != 0;
+                let starves = summary.is_fair()
+                    && is_running
+                    && (summary.rejected[victim] || kind == StarvationKind::Waits);
                 let others: Vec<usize> = (0..processes)
-                    .filter(|at| *at != who && seen.commits[*at])
+                    .filter(|at| *at != victim && summary.commits[*at])
                     .collect();
                 (starves && !others.is_empty()).then_some(Starvation {
-                    who,
-                    how,
+                    victim,
+                    kind,
                     others,
-                    states: part,
+                    states: component,
                     processes,
                 })
             }));
@@ -84,58 +89,58 @@ pub(crate) fn find(states: &[State], processes: usize) -> Vec<Starvation> {
 }
 
 /// Whether an edge may be part of a loop in which `who` starves in this way.
-fn stays(edge: &Edge, who: usize, how: How) -> bool {
-    let gets_on = match how {
-        How::Refused => edge.commits,
-        How::Waits => true,
-        How::Skipped => edge.gets,
+fn is_allowed(edge: &Edge, victim: usize, kind: StarvationKind) -> bool {
+    let progresses = match kind {
+        StarvationKind::Rejected => edge.commits,
+        StarvationKind::Waits => true,
+        StarvationKind::Skipped => edge.progresses,
     };
-    is_work(edge.choice) && !(edge.process == Some(who) && gets_on)
+    is_work(edge.choice) && !(edge.process == Some(victim) && progresses)
 }
 
 /// What happens in a part of the graph.
-struct Seen {
+struct ComponentSummary {
     acts: Vec<bool>,
     commits: Vec<bool>,
-    refused: Vec<bool>,
+    rejected: Vec<bool>,
     /// Could not act in one of the states.
     idle: Vec<bool>,
     /// Who is not done in any state, a bit each.
     running: u128,
 }
 
-impl Seen {
-    fn of(
-        states: &[State],
-        part: &[u32],
+impl ComponentSummary {
+    fn new(
+        states: &[Node],
+        component: &[u32],
         processes: usize,
-        how: How,
-        stays: &dyn Fn(&Edge) -> bool,
-    ) -> Seen {
+        kind: StarvationKind,
+        allows: &dyn Fn(&Edge) -> bool,
+    ) -> ComponentSummary {
         let none = || vec![false; processes];
-        let mut seen = Seen {
+        let mut summary = ComponentSummary {
             acts: none(),
             commits: none(),
-            refused: none(),
+            rejected: none(),
             idle: none(),
             running: u128::MAX,
         };
-        for at in part {
+        for at in component {
             let state = &states[*at as usize];
-            seen.running &= state.running;
-            for (process, idle) in seen.idle.iter_mut().enumerate() {
+            summary.running &= state.running;
+            for (process, idle) in summary.idle.iter_mut().enumerate() {
                 *idle |= is_idle(state, process);
             }
-            let inside = |edge: &&Edge| stays(edge) && part.binary_search(&edge.to).is_ok();
+            let inside = |edge: &&Edge| allows(edge) && component.binary_search(&edge.to).is_ok();
             for edge in state.edges.iter().filter(inside) {
                 if let Some(process) = edge.process {
-                    seen.acts[process] = true;
-                    seen.commits[process] |= edge.commits;
-                    seen.refused[process] |= how.befalls(edge);
+                    summary.acts[process] = true;
+                    summary.commits[process] |= edge.commits;
+                    summary.rejected[process] |= kind.occurs_on(edge);
                 }
             }
         }
-        seen
+        summary
     }
 
     fn is_fair(&self) -> bool {
@@ -146,54 +151,58 @@ impl Seen {
     }
 }
 
-fn is_idle(state: &State, process: usize) -> bool {
+fn is_idle(state: &Node, process: usize) -> bool {
     let mut edges = state.edges.iter();
     !edges.any(|edge| is_work(edge.choice) && edge.process == Some(process))
 }
 
 impl Starvation {
     /// The shortest fair loop from one of the states back to it in which the process starves.
-    pub(crate) fn lap(&self, states: &[State], entry: u32) -> Vec<Choice> {
+    pub(crate) fn shortest_cycle(&self, states: &[Node], entry: u32) -> Vec<Choice> {
         // What the loop has shown so far, a bit each: that a process acts or cannot, that another one
         // commits, that the one that starves is refused.
-        let (commits, refused) = (1u128 << 126, 1u128 << 127);
+        let (commits, rejected) = (1u128 << 126, 1u128 << 127);
         let bit = |process: usize| 1u128 << (process % 126);
-        let wanted = if self.how == How::Waits { 0 } else { refused };
-        let all = (0..self.processes).fold(commits | wanted, |all, at| all | bit(at));
+        let required = if self.kind == StarvationKind::Waits {
+            0
+        } else {
+            rejected
+        };
+        let all = (0..self.processes).fold(commits | required, |all, at| all | bit(at));
         let idle = |state: u32| {
             let idle = (0..self.processes).filter(|at| is_idle(&states[state as usize], *at));
             idle.fold(0, |all, at| all | bit(at))
         };
         let start = (entry, idle(entry));
-        let mut before: FxHashMap<Place, (Place, Choice)> = FxHashMap::default();
+        let mut before: FxHashMap<CycleNode, (CycleNode, Choice)> = FxHashMap::default();
         let mut queue = VecDeque::from([start]);
-        while let Some(place) = queue.pop_front() {
-            for edge in &states[place.0 as usize].edges {
-                let inside =
-                    stays(edge, self.who, self.how) && self.states.binary_search(&edge.to).is_ok();
+        while let Some(node) = queue.pop_front() {
+            for edge in &states[node.0 as usize].edges {
+                let inside = is_allowed(edge, self.victim, self.kind)
+                    && self.states.binary_search(&edge.to).is_ok();
                 if !inside {
                     continue;
                 }
-                let mut shown = place.1 | idle(edge.to);
+                let mut satisfied = node.1 | idle(edge.to);
                 if let Some(process) = edge.process {
-                    shown |= bit(process);
-                    shown |= if edge.commits && process != self.who {
+                    satisfied |= bit(process);
+                    satisfied |= if edge.commits && process != self.victim {
                         commits
                     } else {
                         0
                     };
-                    shown |= match self.how.befalls(edge) && process == self.who {
-                        true => refused,
+                    satisfied |= match self.kind.occurs_on(edge) && process == self.victim {
+                        true => rejected,
                         false => 0,
                     };
                 }
-                let next = (edge.to, shown & all);
+                let next = (edge.to, satisfied & all);
                 if next == start || before.contains_key(&next) {
                     continue;
                 }
-                before.insert(next, (place, edge.choice));
+                before.insert(next, (node, edge.choice));
                 if next == (entry, all) {
-                    return way(&before, start, next);
+                    return trace_path(&before, start, next);
                 }
                 queue.push_back(next);
             }
@@ -203,26 +212,30 @@ impl Starvation {
 }
 
 /// The choices that led from `start` to `end`.
-fn way(before: &FxHashMap<Place, (Place, Choice)>, start: Place, end: Place) -> Vec<Choice> {
-    let mut way = Vec::new();
+fn trace_path(
+    before: &FxHashMap<CycleNode, (CycleNode, Choice)>,
+    start: CycleNode,
+    end: CycleNode,
+) -> Vec<Choice> {
+    let mut path = Vec::new();
     let mut at = end;
     while at != start {
         let (from, choice) = before[&at];
-        way.push(choice);
+        path.push(choice);
         at = from;
     }
-    way.reverse();
-    way
+    path.reverse();
+    path
 }
 
 /// Strongly connected parts with an edge inside, over the edges that stay (Tarjan's algorithm,
 /// without recursion).
-fn loops(states: &[State], stays: &dyn Fn(&Edge) -> bool) -> Vec<Vec<u32>> {
+fn strongly_connected_components(states: &[Node], allows: &dyn Fn(&Edge) -> bool) -> Vec<Vec<u32>> {
     const NEW: u32 = u32::MAX;
     let count = states.len();
     let (mut index, mut low) = (vec![NEW; count], vec![0u32; count]);
     let mut on_stack = vec![false; count];
-    let (mut stack, mut parts, mut next) = (Vec::new(), Vec::new(), 0u32);
+    let (mut stack, mut components, mut next) = (Vec::new(), Vec::new(), 0u32);
     for root in 0..count {
         if index[root] != NEW {
             continue;
@@ -242,7 +255,7 @@ fn loops(states: &[State], stays: &dyn Fn(&Edge) -> bool) -> Vec<Vec<u32>> {
             while let Some(out) = edges.get(*edge) {
                 *edge += 1;
                 let to = out.to as usize;
-                if !stays(out) {
+                if !allows(out) {
                     continue;
                 }
                 if index[to] == NEW {
@@ -263,21 +276,21 @@ fn loops(states: &[State], stays: &dyn Fn(&Edge) -> bool) -> Vec<Vec<u32>> {
                 low[*before] = low[*before].min(low[at]);
             }
             if low[at] == index[at] {
-                let mut part = Vec::new();
+                let mut component = Vec::new();
                 while let Some(member) = stack.pop() {
                     on_stack[member] = false;
-                    part.push(member as u32);
+                    component.push(member as u32);
                     if member == at {
                         break;
                     }
                 }
-                let itself = |edge: &Edge| edge.to as usize == at && stays(edge);
-                if part.len() > 1 || states[at].edges.iter().any(itself) {
-                    part.sort_unstable();
-                    parts.push(part);
+                let itself = |edge: &Edge| edge.to as usize == at && allows(edge);
+                if component.len() > 1 || states[at].edges.iter().any(itself) {
+                    component.sort_unstable();
+                    components.push(component);
                 }
             }
         }
     }
-    parts
+    components
 }

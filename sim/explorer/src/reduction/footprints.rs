@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use rustc_hash::FxHashMap;
 
-use crate::state::graph::Packed;
+use crate::state::graph::PackedChoice;
 use rowlock_engine::database::Footprint;
 
 /// A footprint by number.
@@ -28,7 +28,7 @@ impl FootprintId {
 /// An object of the explorer that steps read and write, as part of a footprint. The names lie where
 /// an engine's names hardly ever do; if they meet, steps look dependent that are not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Own {
+pub(crate) enum ExplorerObject {
     /// A process with its requests, its sessions and its timers.
     Process(usize),
     /// How many faults of a kind may still happen.
@@ -50,60 +50,60 @@ pub(crate) enum Fault {
     Cancel,
 }
 
-const OWN: u64 = 0xf0f0_f0f0;
+const EXPLORER_PREFIX: u64 = 0xf0f0_f0f0;
 
-impl Own {
+impl ExplorerObject {
     /// The name in a footprint.
-    pub(crate) fn name(self) -> u64 {
+    pub(crate) fn id(self) -> u64 {
         let (kind, at) = match self {
-            Own::Process(at) => (1, at),
-            Own::Budget(fault) => (2, fault as usize),
-            Own::Sessions => (3, 0),
-            Own::Monitor(at) => (4, at),
-            Own::Time => (5, 0),
+            ExplorerObject::Process(at) => (1, at),
+            ExplorerObject::Budget(fault) => (2, fault as usize),
+            ExplorerObject::Sessions => (3, 0),
+            ExplorerObject::Monitor(at) => (4, at),
+            ExplorerObject::Time => (5, 0),
         };
-        OWN << 32 | kind << 24 | at as u64
+        EXPLORER_PREFIX << 32 | kind << 24 | at as u64
     }
 
     /// Whether this is the name of a monitor's state.
-    pub(crate) fn is_monitor(name: u64) -> bool {
-        name >> 24 == (Own::Monitor(0).name() >> 24)
+    pub(crate) fn is_monitor(id: u64) -> bool {
+        id >> 24 == (ExplorerObject::Monitor(0).id() >> 24)
     }
 
     /// Whether this is the name of a budget.
-    pub(crate) fn is_budget(name: u64) -> bool {
-        name >> 24 == (Own::Budget(Fault::Crash).name() >> 24)
+    pub(crate) fn is_budget(id: u64) -> bool {
+        id >> 24 == (ExplorerObject::Budget(Fault::Crash).id() >> 24)
     }
 }
 
 /// Footprints that were met, numbered, and what is known of their conflicts.
 #[derive(Debug)]
-pub(crate) struct Footprints {
+pub(crate) struct FootprintInterner {
     list: Vec<Rc<Footprint>>,
-    numbers: FxHashMap<Rc<Footprint>, FootprintId>,
+    ids: FxHashMap<Rc<Footprint>, FootprintId>,
     /// Pairs asked for so far; the smaller number first.
     conflicts: FxHashMap<(FootprintId, FootprintId), bool>,
 }
 
-impl Footprints {
-    pub(crate) fn new() -> Footprints {
-        Footprints {
+impl FootprintInterner {
+    pub(crate) fn new() -> FootprintInterner {
+        FootprintInterner {
             // The first number stands for "everything"; what it holds is never looked at.
             list: vec![Rc::default()],
-            numbers: FxHashMap::default(),
+            ids: FxHashMap::default(),
             conflicts: FxHashMap::default(),
         }
     }
 
     /// The number of a footprint.
-    pub(crate) fn number(&mut self, footprint: &Footprint) -> FootprintId {
-        if let Some(known) = self.numbers.get(footprint) {
+    pub(crate) fn intern(&mut self, footprint: &Footprint) -> FootprintId {
+        if let Some(known) = self.ids.get(footprint) {
             return *known;
         }
         let id = FootprintId(self.list.len() as u32);
         let footprint = Rc::new(footprint.clone());
         self.list.push(Rc::clone(&footprint));
-        self.numbers.insert(footprint, id);
+        self.ids.insert(footprint, id);
         id
     }
 
@@ -134,43 +134,43 @@ impl Footprints {
 
 /// A set of choices by number; 0 is the empty one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct SleepId(u32);
+pub(crate) struct SleepSetId(u32);
 
-impl SleepId {
+impl SleepSetId {
     /// Nothing sleeps.
-    pub(crate) const NOTHING: SleepId = SleepId(0);
+    pub(crate) const EMPTY: SleepSetId = SleepSetId(0);
 }
 
 /// Sets of choices that were met, numbered.
 #[derive(Debug)]
 pub(crate) struct SleepSets {
-    list: Vec<Rc<[Packed]>>,
-    numbers: FxHashMap<Rc<[Packed]>, SleepId>,
+    list: Vec<Rc<[PackedChoice]>>,
+    ids: FxHashMap<Rc<[PackedChoice]>, SleepSetId>,
 }
 
 impl SleepSets {
     pub(crate) fn new() -> SleepSets {
-        let empty: Rc<[Packed]> = Rc::new([]);
+        let empty: Rc<[PackedChoice]> = Rc::new([]);
         SleepSets {
             list: vec![Rc::clone(&empty)],
-            numbers: FxHashMap::from_iter([(empty, SleepId::NOTHING)]),
+            ids: FxHashMap::from_iter([(empty, SleepSetId::EMPTY)]),
         }
     }
 
     /// The number of a set, given ascending.
-    pub(crate) fn number(&mut self, set: &[Packed]) -> SleepId {
-        if let Some(known) = self.numbers.get(set) {
+    pub(crate) fn intern(&mut self, set: &[PackedChoice]) -> SleepSetId {
+        if let Some(known) = self.ids.get(set) {
             return *known;
         }
-        let id = SleepId(self.list.len() as u32);
-        let set: Rc<[Packed]> = set.into();
+        let id = SleepSetId(self.list.len() as u32);
+        let set: Rc<[PackedChoice]> = set.into();
         self.list.push(Rc::clone(&set));
-        self.numbers.insert(set, id);
+        self.ids.insert(set, id);
         id
     }
 
     /// The set with a number, ascending.
-    pub(crate) fn get(&self, id: SleepId) -> Rc<[Packed]> {
+    pub(crate) fn get(&self, id: SleepSetId) -> Rc<[PackedChoice]> {
         Rc::clone(&self.list[id.0 as usize])
     }
 
@@ -185,10 +185,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conflicts_are_those_of_the_footprints() {
-        let mut all = Footprints::new();
+    fn interned_conflicts_match_footprints() {
+        let mut all = FootprintInterner::new();
         let mut number = |reads: &[u64], writes: &[u64]| {
-            all.number(&Footprint {
+            all.intern(&Footprint {
                 reads: reads.to_vec(),
                 writes: writes.to_vec(),
             })

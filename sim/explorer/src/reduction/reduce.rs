@@ -22,13 +22,13 @@
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashSet;
 
-use super::footprints::{FootprintId, Footprints, Own, SleepId, SleepSets};
+use super::footprints::{ExplorerObject, FootprintId, FootprintInterner, SleepSetId, SleepSets};
 use super::symmetry::Symmetry;
-use crate::state::global::{Phase, World};
-use crate::state::graph::Packed;
+use crate::state::global::{GlobalState, Phase};
+use crate::state::graph::PackedChoice;
 use crate::state::hash::mix;
 use crate::state::trie::{Action, NodeId};
-use rowlock_engine::database::{Footprint, Matters, Memory};
+use rowlock_engine::database::{Abstraction, Footprint, MemoMode};
 
 /// Which reductions the exhaustive search uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,16 +78,16 @@ impl Reductions {
     }
 
     /// What the server remembers.
-    pub(crate) fn memory(self, broken: Broken) -> Memory {
-        match broken {
-            _ if !self.repeated_statements => Memory::Off,
-            Broken::ServerState => Memory::Careless,
-            _ => Memory::On,
+    pub(crate) fn memo_mode(self, injected_bug: InjectedBug) -> MemoMode {
+        match injected_bug {
+            _ if !self.repeated_statements => MemoMode::Off,
+            InjectedBug::ServerState => MemoMode::IgnoreState,
+            _ => MemoMode::On,
         }
     }
 
     /// Whether one is on that needs to know what steps touch.
-    pub(crate) fn track(self) -> bool {
+    pub(crate) fn needs_footprints(self) -> bool {
         self.sleep_sets || self.invisible_steps
     }
 }
@@ -100,7 +100,7 @@ impl Default for Reductions {
 
 /// A rule of the reductions that is broken on purpose, so that a test can see that it matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum Broken {
+pub enum InjectedBug {
     /// None.
     #[default]
     Nothing,
@@ -125,15 +125,15 @@ pub enum Broken {
     /// Workers are exchanged although somebody can see who is who.
     Names,
     /// What sleeps is not renamed with its state.
-    SleepersKeepNames,
+    UnpermutedSleepSets,
     /// The order of rows counts nowhere, whoever sees it.
     RowOrder,
     /// Run by run, what a step keeps others from doing is not tried in its place.
-    KeptFrom,
+    DisabledSteps,
     /// Run by run, what others could have done is not tried in place of a step that ends the run.
-    CutShort,
+    EarlyEnd,
     /// Run by run, a process that ends does not depend on deadlines that others bring.
-    Instants,
+    Deadlines,
     /// Run by run, what the server does in one session of a process comes in one order with what the process
     /// does in another.
     Sessions,
@@ -143,142 +143,150 @@ pub enum Broken {
     Clock,
 }
 
-impl Broken {
+impl InjectedBug {
     /// What the time counts for where it need not count.
-    pub(crate) fn clock(self) -> Matters {
+    pub(crate) fn clock_abstraction(self) -> Abstraction {
         match self {
-            Broken::Clock => Matters::Never,
-            _ => Matters::IfSeen,
+            InjectedBug::Clock => Abstraction::AlwaysUnsound,
+            _ => Abstraction::UntilObserved,
         }
     }
 }
 
 /// A choice that was explored already, with what it touches.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sleeper {
-    pub(crate) choice: Packed,
-    pub(crate) touches: FootprintId,
+pub(crate) struct SleepEntry {
+    pub(crate) choice: PackedChoice,
+    pub(crate) footprint: FootprintId,
 }
 
 /// The search has relied on something that turned out wrong: it starts again, knowing better.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Mistaken;
+pub(crate) struct Restart;
 
 /// The reductions of one search.
 pub(crate) struct Reducer {
-    pub(crate) on: Reductions,
-    broken: Broken,
-    footprints: Footprints,
+    pub(crate) enabled: Reductions,
+    injected_bug: InjectedBug,
+    footprints: FootprintInterner,
     /// What the last step touched; kept for its memory.
     last: Footprint,
     sets: SleepSets,
     /// The sleeping choices of the states on the path, one state after the other.
-    pub(crate) asleep: Vec<Sleeper>,
+    pub(crate) sleep_stack: Vec<SleepEntry>,
     /// Steps that were invisible when they were taken: they are tried first.
     invisible: FxHashSet<(usize, NodeId, u32)>,
     /// Footprints whose writes are known.
-    known: Vec<bool>,
+    writes_recorded: Vec<bool>,
     /// Objects that some step writes, here or in an earlier start of this search.
     written: FxHashSet<u64>,
     /// Objects that steps have read which were taken for invisible: nobody may ever write them.
-    relied_on: FxHashSet<u64>,
-    set: Vec<Packed>,
+    assumed_read_only: FxHashSet<u64>,
+    set: Vec<PackedChoice>,
     pub(crate) symmetry: Option<Symmetry>,
     /// The choices of each state are tried in an order that follows from the state: for tests.
-    pub(crate) shuffles: Option<u64>,
+    pub(crate) shuffle_seed: Option<u64>,
 }
 
 impl Reducer {
-    pub(crate) fn new(on: Reductions, broken: Broken, symmetry: Option<Symmetry>) -> Reducer {
+    pub(crate) fn new(
+        enabled: Reductions,
+        injected_bug: InjectedBug,
+        symmetry: Option<Symmetry>,
+    ) -> Reducer {
         Reducer {
             symmetry,
-            shuffles: None,
-            on,
-            broken,
-            footprints: Footprints::new(),
+            shuffle_seed: None,
+            enabled,
+            injected_bug,
+            footprints: FootprintInterner::new(),
             last: Footprint::default(),
             sets: SleepSets::new(),
-            asleep: Vec::new(),
+            sleep_stack: Vec::new(),
             invisible: FxHashSet::default(),
-            known: Vec::new(),
+            writes_recorded: Vec::new(),
             written: FxHashSet::default(),
-            relied_on: FxHashSet::default(),
+            assumed_read_only: FxHashSet::default(),
             set: Vec::new(),
         }
     }
 
     /// Before a search starts again: what was written stays known.
-    pub(crate) fn start_again(&mut self) {
-        self.asleep.clear();
-        self.relied_on.clear();
+    pub(crate) fn restart(&mut self) {
+        self.sleep_stack.clear();
+        self.assumed_read_only.clear();
         self.invisible.clear();
         if let Some(symmetry) = &mut self.symmetry {
-            symmetry.start_again();
+            symmetry.restart();
         }
     }
 
     /// The fingerprint by which the present state is known.
-    pub(crate) fn fingerprint(&mut self, world: &mut World) -> Result<u128, Mistaken> {
+    pub(crate) fn fingerprint(&mut self, global: &mut GlobalState) -> Result<u128, Restart> {
         let Some(symmetry) = &mut self.symmetry else {
-            return Ok(world.fingerprint());
+            return Ok(global.fingerprint());
         };
-        if !world.may_exchange() && self.broken != Broken::Names {
+        if !global.is_symmetric() && self.injected_bug != InjectedBug::Names {
             self.symmetry = None;
-            return Err(Mistaken);
+            return Err(Restart);
         }
-        Ok(symmetry.fingerprint(world))
+        Ok(symmetry.fingerprint(global))
     }
 
     /// A choice by the numbers under which the present state is known.
-    fn known_as(&self, choice: Packed) -> Packed {
+    fn canonicalize(&self, choice: PackedChoice) -> PackedChoice {
         match &self.symmetry {
-            Some(symmetry) if self.broken != Broken::SleepersKeepNames => {
-                symmetry.naming().rename(choice.into()).into()
+            Some(symmetry) if self.injected_bug != InjectedBug::UnpermutedSleepSets => {
+                symmetry.permutation().apply(choice.into()).into()
             }
             _ => choice,
         }
     }
 
     /// The choice that is known by these numbers.
-    fn known_back(&self, choice: Packed) -> Choice {
+    fn decanonicalize(&self, choice: PackedChoice) -> Choice {
         match &self.symmetry {
-            Some(symmetry) if self.broken != Broken::SleepersKeepNames => {
-                symmetry.naming().rename_back(choice.into())
+            Some(symmetry) if self.injected_bug != InjectedBug::UnpermutedSleepSets => {
+                symmetry.permutation().apply_inverse(choice.into())
             }
             _ => choice.into(),
         }
     }
 
     /// Takes over what the choice that was just carried out has touched.
-    pub(crate) fn touched(
+    pub(crate) fn record_footprint(
         &mut self,
-        world: &mut World,
+        global: &mut GlobalState,
         choice: Choice,
-    ) -> Result<FootprintId, Mistaken> {
-        if !self.on.track() {
+    ) -> Result<FootprintId, Restart> {
+        if !self.enabled.needs_footprints() {
             return Ok(FootprintId::EVERYTHING);
         }
         let footprint = &mut self.last;
-        world.take_footprint_into(footprint);
-        match self.broken {
-            Broken::Monitors => footprint.writes.retain(|name| !Own::is_monitor(*name)),
-            Broken::Budgets => footprint.writes.retain(|name| !Own::is_budget(*name)),
-            Broken::Reads => footprint.reads.clear(),
+        global.take_footprint_into(footprint);
+        match self.injected_bug {
+            InjectedBug::Monitors => footprint
+                .writes
+                .retain(|name| !ExplorerObject::is_monitor(*name)),
+            InjectedBug::Budgets => footprint
+                .writes
+                .retain(|name| !ExplorerObject::is_budget(*name)),
+            InjectedBug::Reads => footprint.reads.clear(),
             _ => {}
         }
-        let id = self.footprints.number(footprint);
+        let id = self.footprints.intern(footprint);
         let at = id.index();
-        if self.known.len() <= at {
-            self.known.resize(at + 1, false);
+        if self.writes_recorded.len() <= at {
+            self.writes_recorded.resize(at + 1, false);
         }
-        if !std::mem::replace(&mut self.known[at], true) {
-            let mut mistaken = false;
+        if !std::mem::replace(&mut self.writes_recorded[at], true) {
+            let mut must_restart = false;
             for name in &self.footprints.get(id).writes {
                 self.written.insert(*name);
-                mistaken |= self.relied_on.contains(name);
+                must_restart |= self.assumed_read_only.contains(name);
             }
-            if mistaken && self.broken != Broken::PrivateReads {
-                return Err(Mistaken);
+            if must_restart && self.injected_bug != InjectedBug::PrivateReads {
+                return Err(Restart);
             }
         }
         // The instants to which the clock may move depend on all that is stored.
@@ -291,55 +299,55 @@ impl Reducer {
     /// Whether the step that was just taken is invisible.
     pub(crate) fn is_invisible(
         &mut self,
-        world: &World,
+        global: &GlobalState,
         choice: Choice,
-        touches: FootprintId,
+        footprint_id: FootprintId,
     ) -> bool {
-        if !self.on.invisible_steps || touches == FootprintId::EVERYTHING {
+        if !self.enabled.invisible_steps || footprint_id == FootprintId::EVERYTHING {
             return false;
         }
         let Choice::Step(process, request) = choice else {
             return false;
         };
         let process = usize::from(process.0);
-        let Some((node, at)) = world.happened.request else {
+        let Some((node, at)) = global.effects.request else {
             return false;
         };
-        let trie = world.actors[process].trie;
+        let trie = global.actors[process].trie;
         // Answers to several requests may come in any order.
-        let [pending] = &world.tries[trie].node(node).pending[..] else {
+        let [pending] = &global.tries[trie].node(node).pending[..] else {
             return false;
         };
         debug_assert_eq!(at, 0);
-        let (Action::Run(..), Some(line)) = (&pending.action, world.happened.session) else {
+        let (Action::Run(..), Some(conn)) = (&pending.action, global.effects.session) else {
             return false;
         };
         // A fault may hit the session before the step, and then the client learns of it earlier.
-        let budget = world.budget;
+        let budget = global.budget;
         let may_fail = budget.kills + budget.losses + budget.cancels > 0
-            || (budget.clock > 0 && world.db.has_timeouts(world.server_id(usize::from(line))));
-        if (may_fail && self.broken != Broken::FaultsFirst)
-            || world.happened.waits
-            || world.happened.pauses
+            || (budget.clock > 0 && global.db.has_timeouts(global.server_id(usize::from(conn))));
+        if (may_fail && self.injected_bug != InjectedBug::FaultsFirst)
+            || global.effects.waits
+            || global.effects.pauses
         {
             return false;
         }
         // The clock moves as long as somebody has work left. So a process that ends may keep it from moving
         // behind what others do.
-        let ends = world.processes[process].phase != Phase::Running;
-        if ends && budget.clock > 0 && self.broken != Broken::LastSteps {
+        let ends = global.processes[process].phase != Phase::Running;
+        if ends && budget.clock > 0 && self.injected_bug != InjectedBug::LastSteps {
             return false;
         }
-        let footprint = self.footprints.get(touches);
-        let own = Own::Process(process).name();
+        let footprint = self.footprints.get(footprint_id);
+        let own = ExplorerObject::Process(process).id();
         let private = footprint.writes.iter().all(|name| *name == own)
-            && (self.broken == Broken::PrivateReads
+            && (self.injected_bug == InjectedBug::PrivateReads
                 || footprint
                     .reads
                     .iter()
                     .all(|name| !self.written.contains(name)));
         if private {
-            self.relied_on.extend(&footprint.reads);
+            self.assumed_read_only.extend(&footprint.reads);
             self.invisible.insert((trie, node, request.0));
         }
         private
@@ -347,25 +355,27 @@ impl Reducer {
 
     /// Whether a step that leads into the present path may still count as invisible.
     pub(crate) fn may_close_cycles(&self) -> bool {
-        self.broken == Broken::Cycles
+        self.injected_bug == InjectedBug::Cycles
     }
 
     /// Puts first what was invisible before.
-    pub(crate) fn order(&self, world: &mut World, choices: &mut [Choice]) {
-        if let Some(salt) = self.shuffles {
-            let state = world.fingerprint() as u64;
-            choices.sort_by_cached_key(|choice| mix(state, Packed::from(*choice).word(), salt));
+    pub(crate) fn order_choices(&self, global: &mut GlobalState, choices: &mut [Choice]) {
+        if let Some(salt) = self.shuffle_seed {
+            let state = global.fingerprint() as u64;
+            choices.sort_by_cached_key(|choice| {
+                mix(state, PackedChoice::from(*choice).to_bits(), salt)
+            });
         }
-        if !self.on.invisible_steps || self.invisible.is_empty() {
+        if !self.enabled.invisible_steps || self.invisible.is_empty() {
             return;
         }
         choices.sort_by_key(|choice| match choice {
             Choice::Step(process, request) => {
                 let process = usize::from(process.0);
-                let node = world.processes[process].node;
+                let node = global.processes[process].node;
                 !self
                     .invisible
-                    .contains(&(world.actors[process].trie, node, request.0))
+                    .contains(&(global.actors[process].trie, node, request.0))
             }
             _ => true,
         });
@@ -373,27 +383,27 @@ impl Reducer {
 
     /// What sleeps behind a step: those that slept before it (from place `from` on) and commute with
     /// it. Appends them; their set.
-    pub(crate) fn fall_asleep(&mut self, from: usize, touches: FootprintId) -> SleepId {
-        if !self.on.sleep_sets {
-            return SleepId::NOTHING;
+    pub(crate) fn next_sleep_set(&mut self, from: usize, footprint_id: FootprintId) -> SleepSetId {
+        if !self.enabled.sleep_sets {
+            return SleepSetId::EMPTY;
         }
-        let end = self.asleep.len();
+        let end = self.sleep_stack.len();
         self.set.clear();
         for at in from..end {
-            let sleeper = self.asleep[at];
-            if self.broken == Broken::Conflicts
-                || !self.footprints.conflict(sleeper.touches, touches)
+            let entry = self.sleep_stack[at];
+            if self.injected_bug == InjectedBug::Conflicts
+                || !self.footprints.conflict(entry.footprint, footprint_id)
             {
-                self.asleep.push(sleeper);
-                let known = self.known_as(sleeper.choice);
+                self.sleep_stack.push(entry);
+                let known = self.canonicalize(entry.choice);
                 self.set.push(known);
             }
         }
         if self.set.is_empty() {
-            return SleepId::NOTHING;
+            return SleepSetId::EMPTY;
         }
         self.set.sort_unstable();
-        self.sets.number(&self.set)
+        self.sets.intern(&self.set)
     }
 
     /// A state that was expanded with `before` asleep is reached with `now` asleep. Gives what has
@@ -401,43 +411,46 @@ impl Reducer {
     /// place `from` on.
     pub(crate) fn wake(
         &mut self,
-        before: SleepId,
-        now: SleepId,
+        before: SleepSetId,
+        now: SleepSetId,
         from: usize,
-    ) -> Option<(Vec<Choice>, SleepId)> {
-        if before == SleepId::NOTHING || before == now || self.broken == Broken::ReExpansion {
+    ) -> Option<(Vec<Choice>, SleepSetId)> {
+        if before == SleepSetId::EMPTY
+            || before == now
+            || self.injected_bug == InjectedBug::ReExpansion
+        {
             return None;
         }
         let (before, now) = (self.sets.get(before), self.sets.get(now));
         let awake: Vec<Choice> = before
             .iter()
             .filter(|choice| now.binary_search(choice).is_err())
-            .map(|choice| self.known_back(*choice))
+            .map(|choice| self.decanonicalize(*choice))
             .collect();
         if awake.is_empty() {
             return None;
         }
-        let both: Vec<Packed> = before
+        let both: Vec<PackedChoice> = before
             .iter()
             .copied()
             .filter(|choice| now.binary_search(choice).is_ok())
             .collect();
         let mut kept = from;
-        for at in from..self.asleep.len() {
-            let known = self.known_as(self.asleep[at].choice);
+        for at in from..self.sleep_stack.len() {
+            let known = self.canonicalize(self.sleep_stack[at].choice);
             if both.binary_search(&known).is_ok() {
-                self.asleep[kept] = self.asleep[at];
+                self.sleep_stack[kept] = self.sleep_stack[at];
                 kept += 1;
             }
         }
-        self.asleep.truncate(kept);
-        Some((awake, self.sets.number(&both)))
+        self.sleep_stack.truncate(kept);
+        Some((awake, self.sets.intern(&both)))
     }
 
     /// Whether a choice sleeps in the state whose sleepers begin at `from`.
-    pub(crate) fn sleeps(&self, from: usize, choice: Choice) -> bool {
-        let packed = Packed::from(choice);
-        self.asleep[from..].iter().any(|s| s.choice == packed)
+    pub(crate) fn is_asleep(&self, from: usize, choice: Choice) -> bool {
+        let packed = PackedChoice::from(choice);
+        self.sleep_stack[from..].iter().any(|s| s.choice == packed)
     }
 
     /// Bytes in use, estimated.
@@ -452,16 +465,16 @@ mod tests {
 
     use super::*;
 
-    fn step(process: u8) -> Packed {
+    fn step(process: u8) -> PackedChoice {
         Choice::Step(ProcessId(process), RequestId(0)).into()
     }
 
     /// Three steps that commute sleep; the state is reached again while only some of them do.
     #[test]
-    fn what_has_woken_up_is_explored_and_what_sleeps_both_times_is_not() {
-        let mut reducer = Reducer::new(Reductions::ALL, Broken::Nothing, None);
+    fn revisit_explores_only_woken_choices() {
+        let mut reducer = Reducer::new(Reductions::ALL, InjectedBug::Nothing, None);
         let mut number = |object: u64| {
-            reducer.footprints.number(&Footprint {
+            reducer.footprints.intern(&Footprint {
                 reads: Vec::new(),
                 writes: vec![object],
             })
@@ -470,20 +483,20 @@ mod tests {
         assert_eq!(mine.len(), 3);
         let nothing = number(99);
         for process in 0..3 {
-            reducer.asleep.push(Sleeper {
+            reducer.sleep_stack.push(SleepEntry {
                 choice: step(process),
-                touches: other[usize::from(process)],
+                footprint: other[usize::from(process)],
             });
         }
-        let before = reducer.fall_asleep(0, nothing);
-        assert_eq!(reducer.asleep.len(), 6);
+        let before = reducer.next_sleep_set(0, nothing);
+        assert_eq!(reducer.sleep_stack.len(), 6);
         // Now behind a step that conflicts with the one of process 1.
-        reducer.asleep.truncate(3);
-        let now = reducer.fall_asleep(0, other[1]);
+        reducer.sleep_stack.truncate(3);
+        let now = reducer.next_sleep_set(0, other[1]);
         let (awake, both) = reducer.wake(before, now, 3).expect("one has woken up");
         assert_eq!(awake, [Choice::from(step(1))]);
         assert_eq!(&*reducer.sets.get(both), [step(0), step(2)]);
-        assert_eq!(reducer.asleep.len(), 5);
+        assert_eq!(reducer.sleep_stack.len(), 5);
         // With no more than that asleep there is nothing new.
         assert!(reducer.wake(both, now, 3).is_none());
     }

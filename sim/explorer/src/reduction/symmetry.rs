@@ -15,7 +15,7 @@ use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 
 use rustc_hash::FxHashMap;
 
-use crate::state::global::{Line, Process, Timer, World};
+use crate::state::global::{Connection, GlobalState, ProcessState, Timer};
 use crate::state::hash::mix;
 use rowlock_engine::database::Renaming;
 
@@ -25,33 +25,33 @@ pub(crate) struct Symmetry {
     /// Processes of each class, ascending; classes of one are left out.
     classes: Vec<Vec<usize>>,
     /// Of the members of one class: what each is sorted by.
-    keys: Vec<Rank>,
+    keys: Vec<SortKey>,
     /// The numbers that are being worked out.
-    naming: Naming,
+    permutation: Permutation,
     /// All numbers that states were known by.
-    namings: Vec<(Naming, Renaming)>,
-    numbers: FxHashMap<Naming, u32>,
+    permutations: Vec<(Permutation, Renaming)>,
+    ids: FxHashMap<Permutation, u32>,
     /// The place in `namings` of those of the last state.
-    present: u32,
-    met: Met,
-    alone: Alone,
+    current: u32,
+    cache: CanonicalCache,
+    single_renamings: SingleSessionRenamings,
 }
 
 /// A colour and a process in one word that sorts by the colour. Colours that look equal in it and are not
 /// cost states, nothing else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank(u64);
+struct SortKey(u64);
 
-impl Rank {
-    fn new(colour: u128, process: usize) -> Rank {
-        Rank((colour >> 64) as u64 & !0xff | process as u64)
+impl SortKey {
+    fn new(color: u128, process: usize) -> SortKey {
+        SortKey((color >> 64) as u64 & !0xff | process as u64)
     }
 
     fn process(self) -> usize {
         usize::from(self.0 as u8)
     }
 
-    fn looks_like(&self, other: &Rank) -> bool {
+    fn has_same_color(&self, other: &SortKey) -> bool {
         self.0 >> 8 == other.0 >> 8
     }
 }
@@ -60,59 +60,62 @@ impl Rank {
 /// state that has been reached another way. A table of one place for each hash, so that it takes
 /// no more memory than it is worth.
 #[derive(Clone, Debug, Default)]
-struct Met {
-    places: Vec<(u128, u128, u32)>,
+struct CanonicalCache {
+    slots: Vec<(u128, u128, u32)>,
     filled: usize,
 }
 
-impl Met {
+impl CanonicalCache {
     /// Places at the beginning, and at the most.
     const SIZES: (usize, usize) = (1 << 9, 1 << 17);
 
     #[inline]
     fn find(&self, own: u128) -> Option<(u128, u32)> {
-        let at = own as usize & self.places.len().checked_sub(1)?;
-        let (found, known_as, naming) = self.places[at];
-        (found == own && own != 0).then_some((known_as, naming))
+        let at = own as usize & self.slots.len().checked_sub(1)?;
+        let (found, canonical, permutation) = self.slots[at];
+        (found == own && own != 0).then_some((canonical, permutation))
     }
 
-    fn remember(&mut self, own: u128, known_as: u128, naming: u32) {
-        let size = self.places.len();
-        if self.filled >= size && size < Met::SIZES.1 {
-            let larger = (size * 2).max(Met::SIZES.0);
-            let old = std::mem::replace(&mut self.places, vec![(0, 0, 0); larger]);
-            for place in old {
-                self.places[place.0 as usize & (larger - 1)] = place;
+    fn insert(&mut self, own: u128, canonical: u128, permutation: u32) {
+        let size = self.slots.len();
+        if self.filled >= size && size < CanonicalCache::SIZES.1 {
+            let larger = (size * 2).max(CanonicalCache::SIZES.0);
+            let old = std::mem::replace(&mut self.slots, vec![(0, 0, 0); larger]);
+            for slot in old {
+                self.slots[slot.0 as usize & (larger - 1)] = slot;
             }
         }
         self.filled += 1;
-        let at = own as usize & (self.places.len() - 1);
-        self.places[at] = (own, known_as, naming);
+        let at = own as usize & (self.slots.len() - 1);
+        self.slots[at] = (own, canonical, permutation);
     }
 }
 
 /// Renamings that give one session the number 1 and all others 0. Their numbers go down from the
 /// highest.
 #[derive(Clone, Debug, Default)]
-struct Alone {
+struct SingleSessionRenamings {
     /// By session, with the process whose it was then.
-    known: Vec<Option<(u8, Renaming)>>,
-    made: u32,
+    cache: Vec<Option<(u8, Renaming)>>,
+    count: u32,
 }
 
-impl Alone {
-    fn of(&mut self, world: &World, process: usize, server: SessionId) -> &Renaming {
+impl SingleSessionRenamings {
+    fn get(&mut self, global: &GlobalState, process: usize, server: SessionId) -> &Renaming {
         let at = usize::from(server.0);
-        if self.known.len() <= at {
-            self.known.resize(at + 1, None);
+        if self.cache.len() <= at {
+            self.cache.resize(at + 1, None);
         }
-        let is_known = matches!(&self.known[at], Some((of, _)) if usize::from(*of) == process);
+        let is_known = matches!(&self.cache[at], Some((of, _)) if usize::from(*of) == process);
         if !is_known {
-            let number = u32::MAX - self.made;
-            self.made += 1;
-            self.known[at] = Some((process as u8, world.only(process, server, number)));
+            let number = u32::MAX - self.count;
+            self.count += 1;
+            self.cache[at] = Some((
+                process as u8,
+                global.single_session_renaming(process, server, number),
+            ));
         }
-        match &self.known[at] {
+        match &self.cache[at] {
             Some((_, renaming)) => renaming,
             None => unreachable!("it was just made"),
         }
@@ -121,12 +124,12 @@ impl Alone {
 
 /// New numbers of processes and sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Naming {
+pub(crate) struct Permutation {
     process: Vec<u8>,
-    line: Vec<u8>,
+    conn: Vec<u8>,
 }
 
-impl Naming {
+impl Permutation {
     fn is_identity(&self) -> bool {
         let same = |numbers: &[u8]| {
             numbers
@@ -134,11 +137,11 @@ impl Naming {
                 .enumerate()
                 .all(|(at, n)| usize::from(*n) == at)
         };
-        same(&self.process) && same(&self.line)
+        same(&self.process) && same(&self.conn)
     }
 
     fn make_identity(&mut self) {
-        for numbers in [&mut self.process, &mut self.line] {
+        for numbers in [&mut self.process, &mut self.conn] {
             for (at, number) in numbers.iter_mut().enumerate() {
                 *number = at as u8;
             }
@@ -146,14 +149,14 @@ impl Naming {
     }
 
     /// A choice under these numbers.
-    pub(crate) fn rename(&self, choice: Choice) -> Choice {
+    pub(crate) fn apply(&self, choice: Choice) -> Choice {
         let process = |p: ProcessId| ProcessId(self.process[usize::from(p.0)]);
-        let session = |s: SessionId| SessionId(self.line[usize::from(s.0)]);
-        renamed(choice, process, session)
+        let session = |s: SessionId| SessionId(self.conn[usize::from(s.0)]);
+        map_ids(choice, process, session)
     }
 
     /// A choice that these numbers have turned into `choice`.
-    pub(crate) fn rename_back(&self, choice: Choice) -> Choice {
+    pub(crate) fn apply_inverse(&self, choice: Choice) -> Choice {
         let back = |numbers: &[u8], new: u8| {
             numbers
                 .iter()
@@ -161,12 +164,12 @@ impl Naming {
                 .expect("every number is somebody's") as u8
         };
         let process = |p: ProcessId| ProcessId(back(&self.process, p.0));
-        let session = |s: SessionId| SessionId(back(&self.line, s.0));
-        renamed(choice, process, session)
+        let session = |s: SessionId| SessionId(back(&self.conn, s.0));
+        map_ids(choice, process, session)
     }
 }
 
-fn renamed(
+fn map_ids(
     choice: Choice,
     process: impl Fn(ProcessId) -> ProcessId,
     session: impl Fn(SessionId) -> SessionId,
@@ -190,22 +193,22 @@ fn renamed(
 
 impl Symmetry {
     /// The classes of a world; `None` if there are none, or if somebody can see who is who.
-    pub(crate) fn of(world: &World) -> Option<Symmetry> {
-        world.may_exchange().then(|| Symmetry::declared(world))?
+    pub(crate) fn detect(global: &GlobalState) -> Option<Symmetry> {
+        global.is_symmetric().then(|| Symmetry::declared(global))?
     }
 
     /// The classes as declared, whoever may see what.
-    fn declared(world: &World) -> Option<Symmetry> {
-        let mut classes: Vec<Vec<usize>> = vec![Vec::new(); world.tries.len()];
-        for (process, actor) in world.actors.iter().enumerate() {
+    fn declared(global: &GlobalState) -> Option<Symmetry> {
+        let mut classes: Vec<Vec<usize>> = vec![Vec::new(); global.tries.len()];
+        for (process, actor) in global.actors.iter().enumerate() {
             classes[actor.trie].push(process);
         }
         classes.retain(|class| class.len() > 1);
         let symmetry = Symmetry {
             classes,
-            naming: Naming {
-                process: (0..world.actors.len()).map(|p| p as u8).collect(),
-                line: Vec::new(),
+            permutation: Permutation {
+                process: (0..global.actors.len()).map(|p| p as u8).collect(),
+                conn: Vec::new(),
             },
             ..Symmetry::default()
         };
@@ -213,92 +216,97 @@ impl Symmetry {
     }
 
     /// The numbers under which the last state was known.
-    pub(crate) fn naming(&self) -> &Naming {
-        match self.namings.get(self.present as usize) {
-            Some((naming, _)) => naming,
-            None => &self.naming,
+    pub(crate) fn permutation(&self) -> &Permutation {
+        match self.permutations.get(self.current as usize) {
+            Some((permutation, _)) => permutation,
+            None => &self.permutation,
         }
     }
 
     /// Before a search starts again, by other rules.
-    pub(crate) fn start_again(&mut self) {
-        self.met = Met::default();
+    pub(crate) fn restart(&mut self) {
+        self.cache = CanonicalCache::default();
     }
 
     /// The fingerprint of the present state with its workers in order.
-    pub(crate) fn fingerprint(&mut self, world: &mut World) -> u128 {
-        let own = world.fingerprint();
-        if let Some((known_as, naming)) = self.met.find(own) {
-            self.present = naming;
-            return known_as;
+    pub(crate) fn fingerprint(&mut self, global: &mut GlobalState) -> u128 {
+        let own = global.fingerprint();
+        if let Some((canonical, permutation)) = self.cache.find(own) {
+            self.current = permutation;
+            return canonical;
         }
-        let known_as = self.work_out(world, own);
-        self.met.remember(own, known_as, self.present);
-        known_as
+        let canonical = self.canonicalize(global, own);
+        self.cache.insert(own, canonical, self.current);
+        canonical
     }
 
-    fn work_out(&mut self, world: &mut World, own: u128) -> u128 {
+    fn canonicalize(&mut self, global: &mut GlobalState, own: u128) -> u128 {
         for class in &self.classes {
             self.keys.clear();
-            let own = |process: &usize| Rank::new(world.colour(*process), *process);
+            let own = |process: &usize| SortKey::new(global.color(*process), *process);
             self.keys.extend(class.iter().map(own));
             self.keys.sort_unstable();
             // Only who looks like another one from outside is looked at in the server.
-            for alike in self
+            for ties in self
                 .keys
-                .chunk_by_mut(Rank::looks_like)
-                .filter(|alike| alike.len() > 1)
+                .chunk_by_mut(SortKey::has_same_color)
+                .filter(|ties| ties.len() > 1)
             {
-                for rank in alike.iter_mut() {
+                for rank in ties.iter_mut() {
                     let process = rank.process();
-                    *rank = Rank::new(world.server_colour(process, &mut self.alone), process);
+                    *rank = SortKey::new(
+                        global.server_color(process, &mut self.single_renamings),
+                        process,
+                    );
                 }
-                alike.sort_unstable();
+                ties.sort_unstable();
             }
-            for (place, rank) in class.iter().zip(&self.keys) {
-                self.naming.process[rank.process()] = *place as u8;
+            for (slot, rank) in class.iter().zip(&self.keys) {
+                self.permutation.process[rank.process()] = *slot as u8;
             }
         }
-        let Naming { process, line } = &mut self.naming;
-        world.number_lines(process, line);
-        self.number(world);
-        if self.naming.is_identity() {
+        let Permutation { process, conn } = &mut self.permutation;
+        global.permute_connections(process, conn);
+        self.intern_permutation(global);
+        if self.permutation.is_identity() {
             return own;
         }
-        let (naming, renaming) = &self.namings[self.present as usize];
-        world.fingerprint_as(naming, renaming).unwrap_or_else(|| {
-            self.naming.make_identity();
-            self.number(world);
-            own
-        })
+        let (permutation, renaming) = &self.permutations[self.current as usize];
+        global
+            .permuted_fingerprint(permutation, renaming)
+            .unwrap_or_else(|| {
+                self.permutation.make_identity();
+                self.intern_permutation(global);
+                own
+            })
     }
 
     /// Looks the present numbers up, or keeps them.
-    fn number(&mut self, world: &World) {
-        self.present = match self.numbers.get(&self.naming) {
+    fn intern_permutation(&mut self, global: &GlobalState) {
+        self.current = match self.ids.get(&self.permutation) {
             Some(number) => *number,
             None => {
-                let number = self.namings.len() as u32;
-                let mut renaming = world.rename_server(&self.naming);
+                let number = self.permutations.len() as u32;
+                let mut renaming = global.server_renaming(&self.permutation);
                 renaming.number = number + 1;
-                self.namings.push((self.naming.clone(), renaming));
-                self.numbers.insert(self.naming.clone(), number);
+                self.permutations.push((self.permutation.clone(), renaming));
+                self.ids.insert(self.permutation.clone(), number);
                 number
             }
         };
     }
 
     /// What a finished run comes to: the least fingerprint over all ways to exchange workers.
-    pub(crate) fn outcome(world: &mut World) -> u128 {
-        match Symmetry::declared(world) {
-            Some(mut symmetry) => symmetry.least_outcome(world),
-            None => world.outcome_hash(),
+    pub(crate) fn canonical_outcome(global: &mut GlobalState) -> u128 {
+        match Symmetry::declared(global) {
+            Some(mut symmetry) => symmetry.least_outcome(global),
+            None => global.outcome_hash(),
         }
     }
 
-    fn least_outcome(&mut self, world: &mut World) -> u128 {
+    fn least_outcome(&mut self, global: &mut GlobalState) -> u128 {
         let mut least = u128::MAX;
-        self.naming.make_identity();
+        self.permutation.make_identity();
         let mut orders: Vec<Vec<usize>> = vec![Vec::new()];
         for class in &self.classes {
             let before = std::mem::take(&mut orders);
@@ -307,12 +315,12 @@ impl Symmetry {
             }
         }
         for order in orders {
-            for (place, process) in self.classes.iter().flatten().zip(order) {
-                self.naming.process[process] = *place as u8;
+            for (slot, process) in self.classes.iter().flatten().zip(order) {
+                self.permutation.process[process] = *slot as u8;
             }
-            let Naming { process, line } = &mut self.naming;
-            world.number_lines(process, line);
-            let outcome = world.outcome_as(&self.naming);
+            let Permutation { process, conn } = &mut self.permutation;
+            global.permute_connections(process, conn);
+            let outcome = global.permuted_outcome(&self.permutation);
             least = least.min(outcome);
         }
         least
@@ -335,19 +343,19 @@ fn permutations(of: &[usize]) -> Vec<Vec<usize>> {
     all
 }
 
-impl World {
+impl GlobalState {
     /// Whether nobody has seen who is who, so far.
-    pub(crate) fn may_exchange(&self) -> bool {
-        !self.tells_apart
-            && !self.db.shows_sessions()
+    pub(crate) fn is_symmetric(&self) -> bool {
+        !self.identity_observed
+            && !self.db.exposes_session_ids()
             // Histories are kept by process.
-            && !self.is_audited()
+            && !self.is_tracing()
             && self.monitors.iter().all(|monitor| monitor.is_symmetric())
     }
 
     /// What is known of a process by itself, outside of the server.
     #[inline]
-    fn colour(&self, process: usize) -> u128 {
+    fn color(&self, process: usize) -> u128 {
         let mut sum = self.process_hashes[process];
         if !self.timers.is_empty() {
             let now = self.db.now_micros();
@@ -356,26 +364,26 @@ impl World {
                 sum = sum.wrapping_add(timer.hash(0, now));
             }
         }
-        if self.has_one_each() {
-            let line = &self.lines[process];
+        if self.has_one_session_each() {
+            let conn = &self.connections[process];
             // All open sessions are alike.
-            return match *line == Line::open(process, 0) {
+            return match *conn == Connection::open(process, 0) {
                 true => sum,
                 false => sum.wrapping_add(
-                    Line {
+                    Connection {
                         process: 0,
-                        ..*line
+                        ..*conn
                     }
                     .hash(0),
                 ),
             };
         }
-        let mine = |line: &&Line| usize::from(line.process) == process;
-        for (local, line) in self.lines.iter().filter(mine).enumerate() {
+        let mine = |conn: &&Connection| usize::from(conn.process) == process;
+        for (local, conn) in self.connections.iter().filter(mine).enumerate() {
             sum = sum.wrapping_add(
-                Line {
+                Connection {
                     process: 0,
-                    ..*line
+                    ..*conn
                 }
                 .hash(local),
             );
@@ -384,23 +392,23 @@ impl World {
     }
 
     /// How the sessions of a process stand in the server.
-    fn server_colour(&mut self, process: usize, alone: &mut Alone) -> u128 {
+    fn server_color(&mut self, process: usize, single: &mut SingleSessionRenamings) -> u128 {
         const OWN_LINE: u64 = 20;
-        if self.has_one_each() {
+        if self.has_one_session_each() {
             let server = self.server_id(process);
-            let alone = alone.of(self, process, server);
-            return self.db.session_colour(server, alone);
+            let single = single.get(self, process, server);
+            return self.db.session_color(server, single);
         }
         let mut sum = 0u128;
         let mut local = 0;
-        for at in 0..self.lines.len() {
-            if usize::from(self.lines[at].process) != process {
+        for at in 0..self.connections.len() {
+            if usize::from(self.connections[at].process) != process {
                 continue;
             }
             local += 1;
             let server = self.server_id(at);
-            let alone = alone.of(self, process, server);
-            let server = self.db.session_colour(server, alone);
+            let single = single.get(self, process, server);
+            let server = self.db.session_color(server, single);
             let (low, high) = (server as u64, (server >> 64) as u64);
             sum = sum.wrapping_add(mix(OWN_LINE + local, low, high));
         }
@@ -408,34 +416,34 @@ impl World {
     }
 
     /// Gives a session the number 1, and all others 0.
-    fn only(&self, process: usize, server: SessionId, number: u32) -> Renaming {
+    fn single_session_renaming(&self, process: usize, server: SessionId, number: u32) -> Renaming {
         let mut renaming = Renaming {
             number,
             sessions: vec![0; 256],
             texts: Vec::new(),
         };
         renaming.sessions[usize::from(server.0)] = 1;
-        self.name_sessions(process, &"".into(), &mut renaming);
+        self.rename_clients(process, &"".into(), &mut renaming);
         renaming
     }
 
     /// Numbers sessions in the order of their processes' numbers.
-    fn number_lines(&self, process: &[u8], line: &mut Vec<u8>) {
-        line.clear();
-        if self.has_one_each() {
-            line.extend_from_slice(process);
+    fn permute_connections(&self, process: &[u8], conn: &mut Vec<u8>) {
+        conn.clear();
+        if self.has_one_session_each() {
+            conn.extend_from_slice(process);
             return;
         }
-        let number = |at: usize| (process[usize::from(self.lines[at].process)], at);
-        for at in 0..self.lines.len() {
+        let number = |at: usize| (process[usize::from(self.connections[at].process)], at);
+        for at in 0..self.connections.len() {
             let mine = number(at);
-            let before = (0..self.lines.len()).filter(|other| number(*other) < mine);
-            line.push(before.count() as u8);
+            let before = (0..self.connections.len()).filter(|other| number(*other) < mine);
+            conn.push(before.count() as u8);
         }
     }
 
     /// The names of a process's clients stand for those of another.
-    fn name_sessions(&self, process: usize, new: &std::sync::Arc<str>, renaming: &mut Renaming) {
+    fn rename_clients(&self, process: usize, new: &std::sync::Arc<str>, renaming: &mut Renaming) {
         let actor = &self.actors[process];
         renaming.texts.push((actor.name.clone(), new.clone()));
         for local in 1..actor.sessions {
@@ -444,34 +452,41 @@ impl World {
         }
     }
 
-    fn rename_server(&self, naming: &Naming) -> Renaming {
+    fn server_renaming(&self, permutation: &Permutation) -> Renaming {
         let mut all = Renaming::default();
         let renaming = &mut all;
-        renaming.sessions.extend(0..self.base);
-        let lines = naming.line.iter().map(|line| self.base + line);
+        renaming.sessions.extend(0..self.first_session);
+        let lines = permutation
+            .conn
+            .iter()
+            .map(|conn| self.first_session + conn);
         renaming.sessions.extend(lines);
-        for (process, new) in naming.process.iter().enumerate() {
+        for (process, new) in permutation.process.iter().enumerate() {
             if process != usize::from(*new) {
                 let name = self.actors[usize::from(*new)].name.clone();
-                self.name_sessions(process, &name, renaming);
+                self.rename_clients(process, &name, renaming);
             }
         }
         all
     }
 
     /// The fingerprint under other numbers.
-    fn fingerprint_as(&mut self, naming: &Naming, renaming: &Renaming) -> Option<u128> {
+    fn permuted_fingerprint(
+        &mut self,
+        permutation: &Permutation,
+        renaming: &Renaming,
+    ) -> Option<u128> {
         let server = self.db.fingerprint_renamed(renaming)?;
-        Some(self.fingerprint_numbered(server, &naming.process, &naming.line))
+        Some(self.combine_permuted(server, &permutation.process, &permutation.conn))
     }
 
     /// What a finished run comes to, under other numbers.
-    fn outcome_as(&mut self, naming: &Naming) -> u128 {
-        let renaming = &self.rename_server(naming);
-        let server = self.as_seen(|db| db.fingerprint_renamed(renaming));
+    fn permuted_outcome(&mut self, permutation: &Permutation) -> u128 {
+        let renaming = &self.server_renaming(permutation);
+        let server = self.with_abstraction(|db| db.fingerprint_renamed(renaming));
         let server = server.unwrap_or(0);
-        let phase = |(at, process): (usize, &Process)| {
-            mix(2, u64::from(naming.process[at]), process.phase as u64)
+        let phase = |(at, process): (usize, &ProcessState)| {
+            mix(2, u64::from(permutation.process[at]), process.phase as u64)
         };
         let phases = self.processes.iter().enumerate().map(phase);
         phases.fold(
@@ -488,22 +503,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn choices_are_renamed_there_and_back() {
-        let naming = Naming {
+    fn permutation_round_trips() {
+        let permutation = Permutation {
             process: vec![2, 0, 1],
-            line: vec![1, 2, 0],
+            conn: vec![1, 2, 0],
         };
-        assert!(!naming.is_identity());
+        assert!(!permutation.is_identity());
         let choice = Choice::Step(ProcessId(0), RequestId(7));
         let new = Choice::Step(ProcessId(2), RequestId(7));
-        assert_eq!(naming.rename(choice), new);
-        assert_eq!(naming.rename_back(new), choice);
+        assert_eq!(permutation.apply(choice), new);
+        assert_eq!(permutation.apply_inverse(new), choice);
         let resume = Choice::Resume(SessionId(2));
-        assert_eq!(naming.rename_back(naming.rename(resume)), resume);
+        assert_eq!(permutation.apply_inverse(permutation.apply(resume)), resume);
     }
 
     #[test]
-    fn every_order_comes_once() {
+    fn permutations_are_distinct() {
         let mut all = permutations(&[1, 2, 3, 4]);
         all.sort_unstable();
         all.dedup();

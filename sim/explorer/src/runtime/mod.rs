@@ -15,6 +15,6 @@ mod mailbox;
 mod process;
 mod session;
 
-pub(crate) use mailbox::{Ask, Given, Label, Note, Observed};
-pub(crate) use process::{Event, Finish, Live, Program, Rest, Start};
+pub(crate) use mailbox::{EmittedEvent, HostRequest, HostResponse, Label, Observed};
+pub(crate) use process::{Completion, PollResult, ProcessInput, Program, RunningProcess, Start};
 pub use session::{SimHost, SimSession, SimTask};

@@ -13,12 +13,12 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use rowlock_model::Dialect;
 
-use super::mailbox::{self, Ask, Desk, Given, Label, Note, Observed};
+use super::mailbox::{self, EmittedEvent, HostRequest, HostResponse, Label, Mailbox, Observed};
 use super::{SimHost, SimSession};
 
 /// How a process, or one round of its step function, ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Finish {
+pub(crate) enum Completion {
     /// It is done.
     Done,
     /// It is done and says that it failed.
@@ -32,11 +32,11 @@ pub(crate) enum Finish {
     /// It waits for something that is neither a request nor another task of the process.
     Stuck(String),
     /// Its tasks wait for each other: for a mutex, for a connection of a pool.
-    Hangs,
+    TaskDeadlock,
 }
 
 /// The future of one round.
-pub(crate) type Round = Pin<Box<dyn Future<Output = Finish>>>;
+pub(crate) type Round = Pin<Box<dyn Future<Output = Completion>>>;
 
 /// Starts a round of a process: host, sessions that the harness opened, number of its local state.
 pub(crate) type Start = dyn Fn(SimHost, Vec<SimSession>, u32) -> Round;
@@ -52,18 +52,18 @@ pub(crate) struct Program {
 
 /// What a process is told.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Event {
+pub(crate) enum ProcessInput {
     /// The answer to one of its requests.
-    Reply(u32, Given),
+    Response(u32, HostResponse),
     /// The task that waits for this request is cancelled there.
     Cancel(u32),
 }
 
 /// A request that can be carried out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PendingAsk {
+pub(crate) struct PendingHostRequest {
     pub(crate) id: u32,
-    pub(crate) ask: Ask,
+    pub(crate) request: HostRequest,
     pub(crate) label: Option<Label>,
     /// Nobody waits for its answer any more.
     pub(crate) orphan: bool,
@@ -73,21 +73,21 @@ pub(crate) struct PendingAsk {
 
 /// A process at rest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Rest {
+pub(crate) struct PollResult {
     /// Requests under way, ascending by number; of each session only the first.
-    pub(crate) pending: Vec<PendingAsk>,
+    pub(crate) pending: Vec<PendingHostRequest>,
     /// Sessions that the process closed since the last rest.
     pub(crate) closed: Vec<u16>,
     /// Sessions ever opened in this round, those of the harness included.
     pub(crate) sessions: u16,
     /// Of each session that the harness opened, the one that stands in its place.
-    pub(crate) places: Vec<u16>,
+    pub(crate) session_slots: Vec<u16>,
     /// What it told monitors since the last rest.
-    pub(crate) notes: Vec<Note>,
+    pub(crate) emitted: Vec<EmittedEvent>,
     /// What it looked at since the last rest.
     pub(crate) observed: Observed,
     /// Its end, if it has ended.
-    pub(crate) finish: Option<Finish>,
+    pub(crate) finish: Option<Completion>,
 }
 
 /// Polls for one event before the process counts as spinning.
@@ -95,9 +95,9 @@ const POLLS_MAX: u32 = 100_000;
 
 /// Tasks to be polled, in the order of their wake-ups.
 #[derive(Default)]
-struct Ready(Mutex<VecDeque<usize>>);
+struct ReadyQueue(Mutex<VecDeque<usize>>);
 
-impl Ready {
+impl ReadyQueue {
     fn push(&self, task: usize) {
         let mut queue = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         queue.push_back(task);
@@ -112,7 +112,7 @@ impl Ready {
 struct TaskWaker {
     task: usize,
     queued: AtomicBool,
-    ready: Arc<Ready>,
+    ready: Arc<ReadyQueue>,
 }
 
 impl Wake for TaskWaker {
@@ -128,27 +128,32 @@ impl Wake for TaskWaker {
 }
 
 /// A future of the process with the waker that puts it into the queue.
-struct Running<F: ?Sized> {
+struct TaskEntry<F: ?Sized> {
     future: Pin<Box<F>>,
     waker: Arc<TaskWaker>,
 }
 
 /// A process that can go on.
-pub(crate) struct Live {
-    desk: Option<Box<Desk>>,
+pub(crate) struct RunningProcess {
+    mailbox: Option<Box<Mailbox>>,
     program: Program,
-    main: Option<Running<dyn Future<Output = Finish>>>,
-    others: Vec<Option<Running<dyn Future<Output = ()> + Send>>>,
-    ready: Arc<Ready>,
+    main: Option<TaskEntry<dyn Future<Output = Completion>>>,
+    others: Vec<Option<TaskEntry<dyn Future<Output = ()> + Send>>>,
+    ready: Arc<ReadyQueue>,
     local: u32,
-    finish: Option<Finish>,
+    finish: Option<Completion>,
 }
 
-impl Live {
+impl RunningProcess {
     /// A process before its first poll, with local state `local`.
-    pub(crate) fn new(program: &Program, dialect: Dialect, sessions: usize, local: u32) -> Live {
-        Live {
-            desk: Some(Box::new(Desk::new(dialect, sessions))),
+    pub(crate) fn new(
+        program: &Program,
+        dialect: Dialect,
+        sessions: usize,
+        local: u32,
+    ) -> RunningProcess {
+        RunningProcess {
+            mailbox: Some(Box::new(Mailbox::new(dialect, sessions))),
             program: program.clone(),
             main: None,
             others: Vec::new(),
@@ -159,21 +164,23 @@ impl Live {
     }
 
     /// Starts the first round and polls until the process rests.
-    pub(crate) fn start(&mut self, process: usize, name: &Arc<str>, now_micros: i64) -> Rest {
-        self.run(process, name, now_micros, |live| live.begin())
+    pub(crate) fn start(&mut self, process: usize, name: &Arc<str>, now_micros: i64) -> PollResult {
+        self.run(process, name, now_micros, |this| this.begin())
     }
 
     /// Tells the process something and polls until it rests again.
-    pub(crate) fn tell(
+    pub(crate) fn deliver(
         &mut self,
-        event: &Event,
+        event: &ProcessInput,
         process: usize,
         name: &Arc<str>,
         now_micros: i64,
-    ) -> Rest {
-        self.run(process, name, now_micros, |live| match event {
-            Event::Reply(id, given) => mailbox::polled(|desk| desk.give(*id, given.clone())),
-            Event::Cancel(id) => live.cancel(*id),
+    ) -> PollResult {
+        self.run(process, name, now_micros, |this| match event {
+            ProcessInput::Response(id, response) => {
+                mailbox::with_current(|mailbox| mailbox.deliver(*id, response.clone()))
+            }
+            ProcessInput::Cancel(id) => this.cancel(*id),
         })
     }
 
@@ -182,24 +189,24 @@ impl Live {
         process: usize,
         name: &Arc<str>,
         now_micros: i64,
-        first: impl FnOnce(&mut Live),
-    ) -> Rest {
-        let mut desk = self.desk.take().expect("a process is not polled twice");
-        desk.process = process;
-        desk.name = Arc::clone(name);
-        desk.now_micros = now_micros;
-        desk.observed = Observed::default();
-        desk.notes.clear();
-        desk.closed.clear();
-        let outer = mailbox::install(Some(desk));
+        first: impl FnOnce(&mut RunningProcess),
+    ) -> PollResult {
+        let mut mailbox = self.mailbox.take().expect("a process is not polled twice");
+        mailbox.process = process;
+        mailbox.name = Arc::clone(name);
+        mailbox.now_micros = now_micros;
+        mailbox.observed = Observed::default();
+        mailbox.emitted.clear();
+        mailbox.closed.clear();
+        let outer = mailbox::install(Some(mailbox));
         assert!(
             outer.is_none(),
             "processes are not polled inside each other"
         );
         first(self);
-        self.poll_until_rest();
-        self.desk = mailbox::install(None);
-        self.rest()
+        self.poll_until_blocked();
+        self.mailbox = mailbox::install(None);
+        self.poll_result()
     }
 
     fn waker(&self, task: usize) -> Arc<TaskWaker> {
@@ -213,8 +220,9 @@ impl Live {
 
     /// Begins a round with the present local state.
     fn begin(&mut self) {
-        let (dialect, places) = mailbox::polled(|desk| (desk.dialect, desk.places.clone()));
-        let sessions = places
+        let (dialect, slots) =
+            mailbox::with_current(|mailbox| (mailbox.dialect, mailbox.session_slots.clone()));
+        let sessions = slots
             .into_iter()
             .map(|local| SimSession {
                 dialect,
@@ -228,16 +236,19 @@ impl Live {
         match catch_unwind(AssertUnwindSafe(|| start(SimHost, sessions, local))) {
             Ok(future) => {
                 let waker = self.waker(0);
-                self.main = Some(Running { future, waker });
+                self.main = Some(TaskEntry { future, waker });
             }
-            Err(payload) => self.finish = Some(Finish::Panicked(message(payload.as_ref()))),
+            Err(payload) => {
+                self.finish = Some(Completion::Panicked(panic_message(payload.as_ref())))
+            }
         }
     }
 
     /// Cancels the task that waits for request `id`.
     fn cancel(&mut self, id: u32) {
-        let task = mailbox::polled(|desk| {
-            desk.slots
+        let task = mailbox::with_current(|mailbox| {
+            mailbox
+                .slots
                 .iter()
                 .find(|slot| slot.id == id)
                 .map(|slot| slot.task)
@@ -246,8 +257,8 @@ impl Live {
             Some(0) => {
                 self.main = None;
                 self.finish_round(match self.program.repeats {
-                    true => Finish::Again(self.local),
-                    false => Finish::Done,
+                    true => Completion::Again(self.local),
+                    false => Completion::Done,
                 });
             }
             Some(task) => self.others[task - 1] = None,
@@ -255,41 +266,43 @@ impl Live {
         }
     }
 
-    fn poll_until_rest(&mut self) {
+    fn poll_until_blocked(&mut self) {
         let mut polls = 0;
         while self.finish.is_none() {
-            self.take_over();
+            self.sync_tasks();
             let Some(task) = self.ready.pop() else { break };
             polls += 1;
             if polls > POLLS_MAX {
-                self.finish = Some(Finish::Stuck(format!(
+                self.finish = Some(Completion::Stuck(format!(
                     "it was polled {POLLS_MAX} times without making or awaiting a request"
                 )));
                 break;
             }
-            mailbox::polled(|desk| desk.current_task = task);
+            mailbox::with_current(|mailbox| mailbox.current_task = task);
             let polled = catch_unwind(AssertUnwindSafe(|| self.poll_task(task)));
             match polled {
                 Ok(None) => {}
                 Ok(Some(finish)) => self.finish_round(finish),
-                Err(payload) => self.finish = Some(Finish::Panicked(message(payload.as_ref()))),
+                Err(payload) => {
+                    self.finish = Some(Completion::Panicked(panic_message(payload.as_ref())))
+                }
             }
         }
         if self.finish.is_some() {
             // The process is over: its futures are dropped while the desk is there to hear of it.
             self.main = None;
             self.others.clear();
-            mailbox::polled(|desk| std::mem::take(&mut desk.spawned));
+            mailbox::with_current(|mailbox| std::mem::take(&mut mailbox.spawned));
         }
     }
 
     /// Takes over spawned and aborted tasks.
-    fn take_over(&mut self) {
+    fn sync_tasks(&mut self) {
         loop {
-            let (spawned, aborted) = mailbox::polled(|desk| {
+            let (spawned, aborted) = mailbox::with_current(|mailbox| {
                 (
-                    std::mem::take(&mut desk.spawned),
-                    std::mem::take(&mut desk.aborted),
+                    std::mem::take(&mut mailbox.spawned),
+                    std::mem::take(&mut mailbox.aborted),
                 )
             });
             if spawned.is_empty() && aborted.is_empty() {
@@ -298,7 +311,7 @@ impl Live {
             for (task, future) in spawned {
                 debug_assert_eq!(task, self.others.len() + 1);
                 let waker = self.waker(task);
-                self.others.push(Some(Running { future, waker }));
+                self.others.push(Some(TaskEntry { future, waker }));
             }
             for task in aborted {
                 self.others[task - 1] = None;
@@ -306,8 +319,8 @@ impl Live {
         }
     }
 
-    fn poll_task(&mut self, task: usize) -> Option<Finish> {
-        fn poll<F: Future + ?Sized>(running: &mut Running<F>) -> Poll<F::Output> {
+    fn poll_task(&mut self, task: usize) -> Option<Completion> {
+        fn poll<F: Future + ?Sized>(running: &mut TaskEntry<F>) -> Poll<F::Output> {
             running.waker.queued.store(false, Ordering::Relaxed);
             let waker = Waker::from(Arc::clone(&running.waker));
             let mut context = Context::from_waker(&waker);
@@ -332,12 +345,12 @@ impl Live {
 
     /// A round ended: either the process is over or can be described by its local state alone, or
     /// the next round begins with the history that led here.
-    fn finish_round(&mut self, finish: Finish) {
-        self.take_over();
-        let quiet =
-            self.others.iter().all(Option::is_none) && mailbox::polled(|desk| desk.is_quiet());
+    fn finish_round(&mut self, finish: Completion) {
+        self.sync_tasks();
+        let quiet = self.others.iter().all(Option::is_none)
+            && mailbox::with_current(|mailbox| mailbox.is_quiet());
         match finish {
-            Finish::Again(local) if !quiet => {
+            Completion::Again(local) if !quiet => {
                 self.local = local;
                 self.begin();
             }
@@ -345,19 +358,21 @@ impl Live {
         }
     }
 
-    fn rest(&mut self) -> Rest {
-        let desk = self.desk.as_deref_mut().expect("the desk is back");
-        let pending: Vec<PendingAsk> = desk
+    fn poll_result(&mut self) -> PollResult {
+        let mailbox = self.mailbox.as_deref_mut().expect("the desk is back");
+        let pending: Vec<PendingHostRequest> = mailbox
             .slots
             .iter()
-            .filter(|slot| slot.given.is_none())
-            .filter(|slot| match slot.ask.session() {
-                Some(session) => desk.lines[usize::from(session)].queue.front() == Some(&slot.id),
+            .filter(|slot| slot.response.is_none())
+            .filter(|slot| match slot.request.session() {
+                Some(session) => {
+                    mailbox.queues[usize::from(session)].queue.front() == Some(&slot.id)
+                }
                 None => true,
             })
-            .map(|slot| PendingAsk {
+            .map(|slot| PendingHostRequest {
                 id: slot.id,
-                ask: slot.ask.clone(),
+                request: slot.request.clone(),
                 label: slot.label.clone(),
                 orphan: slot.orphan,
                 main: slot.task == 0,
@@ -365,28 +380,28 @@ impl Live {
             .collect();
         if self.finish.is_none() && pending.is_empty() {
             self.finish = Some(match self.others.iter().any(Option::is_some) {
-                true => Finish::Hangs,
-                false => Finish::Stuck(
+                true => Completion::TaskDeadlock,
+                false => Completion::Stuck(
                     "it waits for something that is neither a request to its session or host nor \
                      another task of the process"
                         .to_owned(),
                 ),
             });
         }
-        Rest {
+        PollResult {
             pending,
-            closed: std::mem::take(&mut desk.closed),
-            sessions: desk.lines.len() as u16,
-            places: desk.places.clone(),
-            notes: std::mem::take(&mut desk.notes),
-            observed: desk.observed,
+            closed: std::mem::take(&mut mailbox.closed),
+            sessions: mailbox.queues.len() as u16,
+            session_slots: mailbox.session_slots.clone(),
+            emitted: std::mem::take(&mut mailbox.emitted),
+            observed: mailbox.observed,
             finish: self.finish.clone(),
         }
     }
 }
 
 /// What a panic said.
-fn message(payload: &(dyn Any + Send)) -> String {
+fn panic_message(payload: &(dyn Any + Send)) -> String {
     payload
         .downcast_ref::<&str>()
         .map(|text| (*text).to_owned())

@@ -6,9 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use rowlock_model::{Batch, DbError, Dialect, Elapsed, Host, Reply, Session, Task, Value};
+use rowlock_model::{
+    BatchResult, DbError, Dialect, Elapsed, Host, QueryResult, Session, Task, Value,
+};
 
-use super::mailbox::{self, Ask, Given, Note};
+use super::mailbox::{self, EmittedEvent, HostRequest, HostResponse};
 
 /// A simulated connection. Valid only inside the process that it was given to.
 #[derive(Debug)]
@@ -25,43 +27,45 @@ pub struct SimSession {
 pub struct SimHost;
 
 /// A request that is made when first polled.
-struct Request {
-    ask: Option<Ask>,
+struct RequestFuture {
+    request: Option<HostRequest>,
     id: Option<u32>,
 }
 
-impl Request {
-    fn new(ask: Ask) -> Request {
-        Request {
-            ask: Some(ask),
+impl RequestFuture {
+    fn new(request: HostRequest) -> RequestFuture {
+        RequestFuture {
+            request: Some(request),
             id: None,
         }
     }
 }
 
-impl Future for Request {
-    type Output = Given;
+impl Future for RequestFuture {
+    type Output = HostResponse;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Given> {
-        if let Some(ask) = self.ask.take() {
-            self.id = Some(mailbox::polled(|desk| desk.ask(ask, cx.waker().clone())));
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<HostResponse> {
+        if let Some(request) = self.request.take() {
+            self.id = Some(mailbox::with_current(|mailbox| {
+                mailbox.submit(request, cx.waker().clone())
+            }));
             return Poll::Pending;
         }
         let id = self.id.expect("a finished request is not polled again");
-        match mailbox::polled(|desk| desk.take(id, cx.waker())) {
-            Some(given) => {
+        match mailbox::with_current(|mailbox| mailbox.take_response(id, cx.waker())) {
+            Some(response) => {
                 self.id = None;
-                Poll::Ready(given)
+                Poll::Ready(response)
             }
             None => Poll::Pending,
         }
     }
 }
 
-impl Drop for Request {
+impl Drop for RequestFuture {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            mailbox::with(|desk| desk.forget(id));
+            mailbox::with(|mailbox| mailbox.abandon(id));
         }
     }
 }
@@ -71,16 +75,16 @@ impl Session for SimSession {
         self.dialect
     }
 
-    async fn exec(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
-        match Request::new(Ask::Exec(self.local, sql.into(), args.into())).await {
-            Given::Exec(result) => result,
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        match RequestFuture::new(HostRequest::Exec(self.local, sql.into(), args.into())).await {
+            HostResponse::Exec(result) => result,
             other => unreachable!("a statement was answered with {other:?}"),
         }
     }
 
-    async fn batch(&mut self, sql: &str) -> Result<Batch, DbError> {
-        match Request::new(Ask::Batch(self.local, sql.into())).await {
-            Given::Batch(result) => result,
+    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
+        match RequestFuture::new(HostRequest::Batch(self.local, sql.into())).await {
+            HostResponse::Batch(result) => result,
             other => unreachable!("a script was answered with {other:?}"),
         }
     }
@@ -88,13 +92,13 @@ impl Session for SimSession {
     async fn close(self) -> Result<(), DbError> {
         let local = self.local;
         poll_fn(|cx| {
-            mailbox::polled(|desk| {
-                let line = &mut desk.lines[usize::from(local)];
-                if !line.queue.is_empty() {
-                    line.closer = Some(cx.waker().clone());
+            mailbox::with_current(|mailbox| {
+                let queue = &mut mailbox.queues[usize::from(local)];
+                if !queue.queue.is_empty() {
+                    queue.closer = Some(cx.waker().clone());
                     return Poll::Pending;
                 }
-                desk.close(local);
+                mailbox.close(local);
                 Poll::Ready(())
             })
         })
@@ -106,9 +110,9 @@ impl Session for SimSession {
 impl SimHost {
     /// Puts a session in the place of one that the harness opened: in the next round of a step
     /// function it is handed out again.
-    pub fn keep(&self, place: usize, mut session: SimSession) {
+    pub fn keep(&self, slot: usize, mut session: SimSession) {
         session.kept = true;
-        mailbox::polled(|desk| desk.places[place] = session.local);
+        mailbox::with_current(|mailbox| mailbox.session_slots[slot] = session.local);
     }
 }
 
@@ -122,7 +126,7 @@ impl SimSession {
 impl Drop for SimSession {
     fn drop(&mut self) {
         if !self.kept {
-            mailbox::with(|desk| desk.close(self.local));
+            mailbox::with(|mailbox| mailbox.close(self.local));
         }
     }
 }
@@ -132,27 +136,27 @@ impl Host for SimHost {
     type Task<T: Send + 'static> = SimTask<T>;
 
     async fn connect(&self) -> Result<SimSession, DbError> {
-        match Request::new(Ask::Connect).await {
-            Given::Connected(Ok(())) => Ok(mailbox::polled(|desk| SimSession {
-                dialect: desk.dialect,
-                local: (desk.lines.len() - 1) as u16,
+        match RequestFuture::new(HostRequest::Connect).await {
+            HostResponse::Connected(Ok(())) => Ok(mailbox::with_current(|mailbox| SimSession {
+                dialect: mailbox.dialect,
+                local: (mailbox.queues.len() - 1) as u16,
                 kept: false,
             })),
-            Given::Connected(Err(error)) => Err(error),
+            HostResponse::Connected(Err(error)) => Err(error),
             other => unreachable!("a connect was answered with {other:?}"),
         }
     }
 
     fn now_micros(&self) -> i64 {
-        mailbox::polled(|desk| {
-            desk.observed.clock = true;
-            desk.now_micros
+        mailbox::with_current(|mailbox| {
+            mailbox.observed.clock = true;
+            mailbox.now_micros
         })
     }
 
     async fn sleep(&self, duration: Duration) {
         let micros = i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
-        Request::new(Ask::Sleep(micros)).await;
+        RequestFuture::new(HostRequest::Sleep(micros)).await;
     }
 
     async fn timeout<F: Future + Send>(
@@ -178,22 +182,22 @@ impl Host for SimHost {
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> SimTask<T> {
-        let end = Arc::new(Mutex::new(End {
+        let end = Arc::new(Mutex::new(JoinState {
             result: None,
-            over: false,
+            is_done: false,
             joiner: None,
         }));
-        let report = Report(Arc::clone(&end));
+        let guard = CompletionGuard(Arc::clone(&end));
         let task = Box::pin(async move {
-            let report = report;
+            let guard = guard;
             let result = future.await;
-            lock(&report.0).result = Some(result);
+            lock(&guard.0).result = Some(result);
         });
         // What a destructor starts in a process that nobody needs any more never runs.
-        let id = mailbox::with(|desk| {
-            let id = desk.next_task;
-            desk.next_task += 1;
-            desk.spawned.push((id, task));
+        let id = mailbox::with(|mailbox| {
+            let id = mailbox.next_task;
+            mailbox.next_task += 1;
+            mailbox.spawned.push((id, task));
             id
         });
         SimTask {
@@ -203,28 +207,28 @@ impl Host for SimHost {
     }
 
     fn random(&self) -> u64 {
-        mailbox::polled(|desk| {
-            desk.observed.identity = true;
-            desk.draws += 1;
-            splitmix(((desk.process as u64 + 1) << 32).wrapping_add(desk.draws))
+        mailbox::with_current(|mailbox| {
+            mailbox.observed.identity = true;
+            mailbox.draws += 1;
+            splitmix(((mailbox.process as u64 + 1) << 32).wrapping_add(mailbox.draws))
         })
     }
 
     fn process_name(&self) -> Arc<str> {
-        mailbox::polled(|desk| {
-            desk.observed.identity = true;
-            Arc::clone(&desk.name)
+        mailbox::with_current(|mailbox| {
+            mailbox.observed.identity = true;
+            Arc::clone(&mailbox.name)
         })
     }
 
     fn name_step(&self, name: &str) {
-        mailbox::with(|desk| desk.label = Some((desk.current_task, name.into())));
+        mailbox::with(|mailbox| mailbox.label = Some((mailbox.current_task, name.into())));
     }
 
-    fn note(&self, name: &str, values: &[Value]) {
+    fn emit(&self, name: &str, values: &[Value]) {
         // Destructors of a process that nobody needs any more are heard by nobody.
-        mailbox::with(|desk| {
-            desk.notes.push(Note {
+        mailbox::with(|mailbox| {
+            mailbox.emitted.push(EmittedEvent {
                 name: name.into(),
                 values: values.into(),
             });
@@ -241,23 +245,23 @@ fn splitmix(seed: u64) -> u64 {
 }
 
 /// How a task ended.
-struct End<T> {
+struct JoinState<T> {
     result: Option<T>,
-    over: bool,
+    is_done: bool,
     joiner: Option<Waker>,
 }
 
-fn lock<T>(end: &Mutex<End<T>>) -> MutexGuard<'_, End<T>> {
+fn lock<T>(end: &Mutex<JoinState<T>>) -> MutexGuard<'_, JoinState<T>> {
     end.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Reports the end of a task when its future is gone, finished or not.
-struct Report<T>(Arc<Mutex<End<T>>>);
+struct CompletionGuard<T>(Arc<Mutex<JoinState<T>>>);
 
-impl<T> Drop for Report<T> {
+impl<T> Drop for CompletionGuard<T> {
     fn drop(&mut self) {
         let mut end = lock(&self.0);
-        end.over = true;
+        end.is_done = true;
         if let Some(joiner) = end.joiner.take() {
             joiner.wake();
         }
@@ -267,7 +271,7 @@ impl<T> Drop for Report<T> {
 /// A task of a simulated process. Dropping the handle lets the task go on.
 pub struct SimTask<T> {
     id: usize,
-    end: Arc<Mutex<End<T>>>,
+    end: Arc<Mutex<JoinState<T>>>,
 }
 
 impl<T> std::fmt::Debug for SimTask<T> {
@@ -280,7 +284,7 @@ impl<T: Send> Task<T> for SimTask<T> {
     async fn join(self) -> Option<T> {
         poll_fn(|cx| {
             let mut end = lock(&self.end);
-            if !end.over {
+            if !end.is_done {
                 end.joiner = Some(cx.waker().clone());
                 return Poll::Pending;
             }
@@ -290,6 +294,6 @@ impl<T: Send> Task<T> for SimTask<T> {
     }
 
     fn abort(&self) {
-        mailbox::with(|desk| desk.aborted.push(self.id));
+        mailbox::with(|mailbox| mailbox.aborted.push(self.id));
     }
 }

@@ -15,11 +15,11 @@ use rowlock_model::verdict::{Limits, Unsupported};
 
 use super::dfs::{OnProgress, Progress};
 use crate::error::ExploreError;
-use crate::property::check::{Checks, End};
+use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::reduction::symmetry::Symmetry;
-use crate::state::global::{Flaw, World, WorldMark};
-use crate::state::graph::Packed;
-use crate::state::hash::{BuildIdentity, Key};
+use crate::state::global::{GlobalMark, GlobalState, PathAbort};
+use crate::state::graph::PackedChoice;
+use crate::state::hash::{BuildIdentityHasher, StateKey};
 
 /// Transitions between two reports, and between two looks at whether a checkpoint is due.
 const REPORT_EVERY: u64 = 1_024;
@@ -47,16 +47,16 @@ impl std::fmt::Debug for Checkpoints<'_> {
 /// A state on the path.
 #[derive(Debug)]
 struct Frame {
-    mark: WorldMark,
+    mark: GlobalMark,
     /// What is left to be tried, in reverse.
-    left: Vec<Choice>,
+    remaining: Vec<Choice>,
     taken: Option<Choice>,
     committed: u64,
 }
 
 /// What a long search found.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct CheckpointedResult {
     pub(crate) states: u64,
     pub(crate) transitions: u64,
     pub(crate) terminal_states: u64,
@@ -68,62 +68,62 @@ pub(crate) struct Found {
 
 /// Why the search is interrupted.
 enum Stop {
-    Flaw(Flaw),
+    Abort(PathAbort),
     /// Something turned out to be seen that was not counted: to start again.
-    Again,
+    Restart,
 }
 
-impl From<Flaw> for Stop {
-    fn from(flaw: Flaw) -> Stop {
-        Stop::Flaw(flaw)
+impl From<PathAbort> for Stop {
+    fn from(abort: PathAbort) -> Stop {
+        Stop::Abort(abort)
     }
 }
 
-pub(crate) struct Long<'a> {
-    world: &'a mut World,
-    checks: &'a mut Checks,
+pub(crate) struct CheckpointedSearch<'a> {
+    global: &'a mut GlobalState,
+    checks: &'a mut PropertyChecker,
     limits: &'a Limits,
     symmetry: Option<Symmetry>,
     /// Whether symmetry is wanted at all.
-    may_exchange: bool,
-    visited: HashSet<Key, BuildIdentity>,
+    use_symmetry: bool,
+    visited: HashSet<StateKey, BuildIdentityHasher>,
     stack: Vec<Frame>,
-    sights: Vec<Vec<Choice>>,
-    sighted: Sighted,
+    discovery_paths: Vec<Vec<Choice>>,
+    id_counts: IdCounts,
     rules: u64,
-    found: Found,
+    result: CheckpointedResult,
 }
 
 /// How much was given out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Sighted {
+struct IdCounts {
     histories: usize,
     monitors: Vec<u32>,
     late: usize,
     logs: usize,
     rules: u64,
-    tells_apart: bool,
+    breaks_symmetry: bool,
 }
 
-impl<'a> Long<'a> {
+impl<'a> CheckpointedSearch<'a> {
     pub(crate) fn new(
-        world: &'a mut World,
-        checks: &'a mut Checks,
+        global: &'a mut GlobalState,
+        checks: &'a mut PropertyChecker,
         limits: &'a Limits,
-        may_exchange: bool,
-    ) -> Long<'a> {
-        Long {
-            world,
+        use_symmetry: bool,
+    ) -> CheckpointedSearch<'a> {
+        CheckpointedSearch {
+            global,
             checks,
             limits,
             symmetry: None,
-            may_exchange,
+            use_symmetry,
             visited: HashSet::default(),
             stack: Vec::new(),
-            sights: Vec::new(),
-            sighted: Sighted::default(),
+            discovery_paths: Vec::new(),
+            id_counts: IdCounts::default(),
             rules: 0,
-            found: Found::default(),
+            result: CheckpointedResult::default(),
         }
     }
 
@@ -136,37 +136,37 @@ impl<'a> Long<'a> {
         checkpoint: Option<&[u8]>,
         checkpoints: &mut Checkpoints<'_>,
         progress: &mut OnProgress<'_>,
-    ) -> Result<Found, ExploreError> {
-        let start = self.world.mark();
-        self.sighted = self.sight();
+    ) -> Result<CheckpointedResult, ExploreError> {
+        let start = self.global.mark();
+        self.id_counts = self.current_id_counts();
         let mut from = checkpoint;
         let result = loop {
             let result = self.explore(from.take(), start, checkpoints, progress);
-            self.world.undo_to(start);
+            self.global.undo_to(start);
             match result {
-                Err(Stop::Again) => {
+                Err(Stop::Restart) => {
                     self.visited.clear();
                     self.stack.clear();
-                    self.found = Found::default();
+                    self.result = CheckpointedResult::default();
                 }
-                Err(Stop::Flaw(flaw)) => break Err(flaw),
+                Err(Stop::Abort(abort)) => break Err(abort),
                 Ok(()) => break Ok(()),
             }
         };
         match result {
             Ok(()) => {}
-            Err(Flaw::Error(error)) => return Err(error),
-            Err(Flaw::Unsupported(what)) => self.found.unsupported = Some(what),
-            Err(Flaw::Violation { .. }) => unreachable!("violations are noted"),
+            Err(PathAbort::Error(error)) => return Err(error),
+            Err(PathAbort::Unsupported(what)) => self.result.unsupported = Some(what),
+            Err(PathAbort::Violation { .. }) => unreachable!("violations are noted"),
         }
-        self.found.states = self.visited.len() as u64;
-        Ok(self.found)
+        self.result.states = self.visited.len() as u64;
+        Ok(self.result)
     }
 
     fn explore(
         &mut self,
         checkpoint: Option<&[u8]>,
-        start: WorldMark,
+        start: GlobalMark,
         checkpoints: &mut Checkpoints<'_>,
         progress: &mut OnProgress<'_>,
     ) -> Result<(), Stop> {
@@ -175,47 +175,47 @@ impl<'a> Long<'a> {
             None => {
                 self.checks.occurred.fill(false);
                 self.begin();
-                let key = self.key()?;
+                let key = self.state_key()?;
                 self.visited.insert(key);
                 if !self.enter(start, None)? {
-                    self.found.violation = Some(Vec::new());
+                    self.result.violation = Some(Vec::new());
                     return Ok(());
                 }
             }
         }
         while let Some(frame) = self.stack.last_mut() {
-            let Some(choice) = frame.left.pop() else {
+            let Some(choice) = frame.remaining.pop() else {
                 let done = self.stack.pop();
                 if let Some(done) = done.filter(|_| !self.stack.is_empty()) {
-                    self.world.undo_to(done.mark);
+                    self.global.undo_to(done.mark);
                 }
                 continue;
             };
             frame.taken = Some(choice);
             let committed = frame.committed;
-            let mark = self.world.mark();
-            self.found.transitions += 1;
-            let violated = match self.world.apply(choice) {
+            let mark = self.global.mark();
+            self.result.transitions += 1;
+            let violated = match self.global.apply(choice) {
                 Ok(()) => {
-                    self.note_sights()?;
-                    let key = self.key()?;
+                    self.record_discovery()?;
+                    let key = self.state_key()?;
                     match self.visited.insert(key) {
                         true => !self.enter(mark, Some(committed))?,
                         false => {
-                            self.world.undo_to(mark);
+                            self.global.undo_to(mark);
                             false
                         }
                     }
                 }
-                Err(Flaw::Violation { .. }) => true,
-                Err(flaw) => return Err(flaw.into()),
+                Err(PathAbort::Violation { .. }) => true,
+                Err(abort) => return Err(abort.into()),
             };
             if violated {
-                self.found.violation = Some(self.path());
+                self.result.violation = Some(self.path());
                 return Ok(());
             }
-            self.look_up(checkpoints, progress);
-            if self.found.stopped.is_some() {
+            self.poll_limits(checkpoints, progress);
+            if self.result.stopped.is_some() {
                 return Ok(());
             }
         }
@@ -224,7 +224,7 @@ impl<'a> Long<'a> {
 
     /// Limits, the progress, and a checkpoint if one is due. When a limit is hit one is written, so
     /// that somebody with more can go on.
-    fn look_up(&mut self, checkpoints: &mut Checkpoints<'_>, progress: &mut OnProgress<'_>) {
+    fn poll_limits(&mut self, checkpoints: &mut Checkpoints<'_>, progress: &mut OnProgress<'_>) {
         let states = self.visited.len() as u64;
         let mut stopped = None;
         if states >= self.limits.states {
@@ -232,11 +232,11 @@ impl<'a> Long<'a> {
         } else if self.stack.len() as u64 > u64::from(self.limits.depth) {
             stopped = Some(format!("depth {}", self.limits.depth));
         }
-        let looks = self.found.transitions.is_multiple_of(REPORT_EVERY);
-        if looks {
+        let is_report_due = self.result.transitions.is_multiple_of(REPORT_EVERY);
+        if is_report_due {
             let report = Progress {
                 states,
-                transitions: self.found.transitions,
+                transitions: self.result.transitions,
                 depth: self.stack.len() as u32,
                 executions: 0,
                 memory_bytes: self.bytes(),
@@ -245,83 +245,83 @@ impl<'a> Long<'a> {
                 .report(self.limits.memory_bytes, progress)
                 .or(stopped);
         }
-        if (looks && (checkpoints.due)()) || stopped.is_some() {
-            let bytes = self.write();
-            if let Err(why) = (checkpoints.save)(&bytes) {
-                stopped = Some(why);
+        if (is_report_due && (checkpoints.due)()) || stopped.is_some() {
+            let bytes = self.serialize();
+            if let Err(reason) = (checkpoints.save)(&bytes) {
+                stopped = Some(reason);
             }
         }
-        self.found.stopped = stopped;
+        self.result.stopped = stopped;
     }
 
     fn bytes(&self) -> u64 {
-        let sights: usize = self.sights.iter().map(Vec::len).sum();
+        let path_lengths: usize = self.discovery_paths.iter().map(Vec::len).sum();
         self.visited.capacity() as u64 * STATE_BYTES
-            + self.world.bytes()
-            + sights as u64 * 16
+            + self.global.bytes()
+            + path_lengths as u64 * 16
             + self.stack.len() as u64 * 200
     }
 
     /// Rules and symmetry as they are known to be now.
     fn begin(&mut self) {
-        self.rules = self.world.db.rules_version();
-        self.symmetry = match self.may_exchange {
-            true => Symmetry::of(self.world),
+        self.rules = self.global.db.rules_version();
+        self.symmetry = match self.use_symmetry {
+            true => Symmetry::detect(self.global),
             false => None,
         };
     }
 
-    fn key(&mut self) -> Result<Key, Stop> {
-        if self.world.db.rules_version() != self.rules
-            || (self.symmetry.is_some() && !self.world.may_exchange())
+    fn state_key(&mut self) -> Result<StateKey, Stop> {
+        if self.global.db.rules_version() != self.rules
+            || (self.symmetry.is_some() && !self.global.is_symmetric())
         {
-            return Err(Stop::Again);
+            return Err(Stop::Restart);
         }
-        Ok(Key::from(match &mut self.symmetry {
-            Some(symmetry) => symmetry.fingerprint(self.world),
-            None => self.world.fingerprint(),
+        Ok(StateKey::from(match &mut self.symmetry {
+            Some(symmetry) => symmetry.fingerprint(self.global),
+            None => self.global.fingerprint(),
         }))
     }
 
-    fn sight(&self) -> Sighted {
-        let monitors = self.world.monitor_states.iter().zip(
-            self.sighted
+    fn current_id_counts(&self) -> IdCounts {
+        let monitors = self.global.monitor_states.iter().zip(
+            self.id_counts
                 .monitors
                 .iter()
                 .copied()
                 .chain(std::iter::repeat(0)),
         );
-        Sighted {
+        IdCounts {
             histories: self
-                .world
+                .global
                 .tries
                 .iter()
                 .map(crate::state::trie::Trie::len)
                 .sum(),
             monitors: monitors.map(|(state, most)| (*state).max(most)).collect(),
-            late: self.world.late.len(),
+            late: self.global.late_requests.len(),
             logs: self
-                .world
+                .global
                 .serial
                 .as_ref()
-                .map_or(0, |serial| serial.numbered())
+                .map_or(0, |serial| serial.assigned_id_count())
                 + self
-                    .world
+                    .global
                     .history
                     .as_ref()
-                    .map_or(0, |history| history.numbered()),
-            rules: self.world.db.rules_version(),
-            tells_apart: !self.world.may_exchange(),
+                    .map_or(0, |history| history.assigned_id_count()),
+            rules: self.global.db.rules_version(),
+            breaks_symmetry: !self.global.is_symmetric(),
         }
     }
 
     /// Keeps the path if something was numbered on its last step.
-    fn note_sights(&mut self) -> Result<(), Stop> {
-        let sighted = self.sight();
-        if sighted != self.sighted {
-            self.sighted = sighted;
+    fn record_discovery(&mut self) -> Result<(), Stop> {
+        let id_counts = self.current_id_counts();
+        if id_counts != self.id_counts {
+            self.id_counts = id_counts;
             let path = self.path();
-            self.sights.push(path);
+            self.discovery_paths.push(path);
         }
         Ok(())
     }
@@ -331,29 +331,29 @@ impl<'a> Long<'a> {
     }
 
     /// Enters a new state; `false` if a property is violated in it.
-    fn enter(&mut self, mark: WorldMark, before: Option<u64>) -> Result<bool, Flaw> {
-        let committed = self.world.db.committed_version();
-        let mut left = Vec::new();
-        let checked = self.checks.state_behind(self.world, before);
+    fn enter(&mut self, mark: GlobalMark, before: Option<u64>) -> Result<bool, PathAbort> {
+        let committed = self.global.db.committed_version();
+        let mut remaining = Vec::new();
+        let checked = self.checks.check_after_step(self.global, before);
         let checked = checked.and_then(|()| {
-            let work = self.world.choices(&mut left);
-            if !work && !World::may_advance(&left) {
-                self.found.terminal_states += 1;
-                if self.checks.end(self.world)? == End::Over {
-                    self.found.ends += 1;
+            let work = self.global.choices(&mut remaining);
+            if !work && !GlobalState::may_advance(&remaining) {
+                self.result.terminal_states += 1;
+                if self.checks.check_terminal(self.global)? == TerminalKind::Finished {
+                    self.result.ends += 1;
                 }
             }
             Ok(())
         });
         match checked {
             Ok(()) => {}
-            Err(Flaw::Violation { .. }) => return Ok(false),
-            Err(flaw) => return Err(flaw),
+            Err(PathAbort::Violation { .. }) => return Ok(false),
+            Err(abort) => return Err(abort),
         }
-        left.reverse();
+        remaining.reverse();
         self.stack.push(Frame {
             mark,
-            left,
+            remaining,
             taken: None,
             committed,
         });
@@ -361,35 +361,35 @@ impl<'a> Long<'a> {
     }
 
     /// Everything that is needed to go on.
-    fn write(&self) -> Vec<u8> {
+    fn serialize(&self) -> Vec<u8> {
         let mut out = Writer(Vec::new());
         out.0.extend_from_slice(MAGIC);
-        out.number(self.sights.len() as u64);
-        for sight in &self.sights {
-            out.choices(sight);
+        out.number(self.discovery_paths.len() as u64);
+        for discovery_path in &self.discovery_paths {
+            out.choices(discovery_path);
         }
-        out.number(u64::from(self.world.contention.found));
-        out.flags(&self.world.occurred);
+        out.number(u64::from(self.global.contention.found));
+        out.flags(&self.global.occurred);
         out.flags(&self.checks.occurred);
         out.flags(&Vec::from_iter(
-            self.checks.properties.iter().map(|p| p.live),
+            self.checks.properties.iter().map(|p| p.reads_uncommitted),
         ));
-        let world = &self.world;
+        let global = &self.global;
         for count in [
-            self.found.transitions,
-            self.found.terminal_states,
-            self.found.ends,
-            world.statements,
-            world.waits,
+            self.result.transitions,
+            self.result.terminal_states,
+            self.result.ends,
+            global.statements,
+            global.waits,
         ] {
             out.number(count);
         }
         out.number(self.stack.len() as u64);
         for frame in &self.stack {
             out.choices(frame.taken.as_slice());
-            out.choices(&frame.left);
+            out.choices(&frame.remaining);
         }
-        let mut keys: Vec<Key> = self.visited.iter().copied().collect();
+        let mut keys: Vec<StateKey> = self.visited.iter().copied().collect();
         keys.sort_unstable();
         out.number(keys.len() as u64);
         for key in keys {
@@ -401,82 +401,82 @@ impl<'a> Long<'a> {
     }
 
     /// Takes a checkpoint over.
-    fn resume(&mut self, bytes: &[u8], start: WorldMark) -> Result<(), Stop> {
-        let damaged = || {
-            Flaw::Error(ExploreError::Checkpoint(
+    fn resume(&mut self, bytes: &[u8], start: GlobalMark) -> Result<(), Stop> {
+        let corrupt = || {
+            PathAbort::Error(ExploreError::Checkpoint(
                 "it is cut off, or of another version".to_owned(),
             ))
         };
-        let bytes = bytes.strip_prefix(MAGIC).ok_or_else(damaged)?;
+        let bytes = bytes.strip_prefix(MAGIC).ok_or_else(corrupt)?;
         let mut reader = Reader(bytes);
-        let count = reader.number().ok_or_else(damaged)?;
+        let count = reader.number().ok_or_else(corrupt)?;
         for _ in 0..count {
-            let sight = reader.choices().ok_or_else(damaged)?;
-            self.follow(&sight)?;
-            self.sighted = self.sight();
-            self.world.undo_to(start);
-            self.sights.push(sight);
+            let discovery_path = reader.choices().ok_or_else(corrupt)?;
+            self.replay_path(&discovery_path)?;
+            self.id_counts = self.current_id_counts();
+            self.global.undo_to(start);
+            self.discovery_paths.push(discovery_path);
         }
         self.begin();
-        self.world.contention.found = reader.number().ok_or_else(damaged)? != 0;
-        self.world.occurred = reader.flags().ok_or_else(damaged)?;
-        self.checks.occurred = reader.flags().ok_or_else(damaged)?;
-        let live = reader.flags().ok_or_else(damaged)?;
+        self.global.contention.found = reader.number().ok_or_else(corrupt)? != 0;
+        self.global.occurred = reader.flags().ok_or_else(corrupt)?;
+        self.checks.occurred = reader.flags().ok_or_else(corrupt)?;
+        let live = reader.flags().ok_or_else(corrupt)?;
         for (property, live) in self.checks.properties.iter_mut().zip(live) {
-            property.live = live;
+            property.reads_uncommitted = live;
         }
         let mut counts = [0; 5];
         for count in &mut counts {
-            *count = reader.number().ok_or_else(damaged)?;
+            *count = reader.number().ok_or_else(corrupt)?;
         }
-        let frames = reader.number().ok_or_else(damaged)?;
+        let frames = reader.number().ok_or_else(corrupt)?;
         let mut mark = start;
         for _ in 0..frames {
-            let taken = reader.choices().ok_or_else(damaged)?;
-            let left = reader.choices().ok_or_else(damaged)?;
+            let taken = reader.choices().ok_or_else(corrupt)?;
+            let remaining = reader.choices().ok_or_else(corrupt)?;
             self.stack.push(Frame {
                 mark,
-                left,
+                remaining,
                 taken: taken.first().copied(),
-                committed: self.world.db.committed_version(),
+                committed: self.global.db.committed_version(),
             });
             // The last state has its choice behind it: it was taken, and undone.
             if self.stack.len() as u64 != frames {
-                mark = self.world.mark();
-                self.follow(&taken)?;
+                mark = self.global.mark();
+                self.replay_path(&taken)?;
             }
         }
-        let count = reader.number().ok_or_else(damaged)?;
+        let count = reader.number().ok_or_else(corrupt)?;
         for _ in 0..count {
-            let low = reader.number().ok_or_else(damaged)?;
-            let high = reader.number().ok_or_else(damaged)?;
+            let low = reader.number().ok_or_else(corrupt)?;
+            let high = reader.number().ok_or_else(corrupt)?;
             self.visited
-                .insert(Key::from(u128::from(high) << 64 | u128::from(low)));
+                .insert(StateKey::from(u128::from(high) << 64 | u128::from(low)));
         }
         let [transitions, terminal_states, ends, statements, waits] = counts;
-        self.found.transitions = transitions;
-        self.found.terminal_states = terminal_states;
-        self.found.ends = ends;
-        self.world.statements = statements;
-        self.world.waits = waits;
+        self.result.transitions = transitions;
+        self.result.terminal_states = terminal_states;
+        self.result.ends = ends;
+        self.global.statements = statements;
+        self.global.waits = waits;
         Ok(())
     }
 
     /// Takes choices that were taken before.
-    fn follow(&mut self, path: &[Choice]) -> Result<(), Flaw> {
+    fn replay_path(&mut self, path: &[Choice]) -> Result<(), PathAbort> {
         let mut enabled = Vec::new();
         for (at, choice) in path.iter().enumerate() {
             enabled.clear();
-            self.world.choices(&mut enabled);
+            self.global.choices(&mut enabled);
             if !enabled.contains(choice) {
-                return Err(Flaw::Error(ExploreError::Checkpoint(format!(
+                return Err(PathAbort::Error(ExploreError::Checkpoint(format!(
                     "its event {} is not possible in this exploration",
                     at + 1
                 ))));
             }
-            match self.world.apply(*choice) {
-                Ok(()) | Err(Flaw::Violation { .. }) => {}
-                Err(flaw) => return Err(flaw),
+            match self.global.apply(*choice) {
+                Ok(()) | Err(PathAbort::Violation { .. }) => {}
+                Err(abort) => return Err(abort),
             }
         }
         Ok(())
@@ -497,7 +497,7 @@ impl Writer {
     fn choices(&mut self, choices: &[Choice]) {
         self.number(choices.len() as u64);
         for choice in choices {
-            self.number(Packed::from(*choice).word());
+            self.number(PackedChoice::from(*choice).to_bits());
         }
     }
 
@@ -528,7 +528,7 @@ impl Reader<'_> {
     }
 
     fn choices(&mut self) -> Option<Vec<Choice>> {
-        self.list(|word| Choice::from(Packed::of_word(word)))
+        self.list(|word| Choice::from(PackedChoice::from_bits(word)))
     }
 
     fn flags(&mut self) -> Option<Vec<bool>> {

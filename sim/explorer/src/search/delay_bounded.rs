@@ -13,9 +13,9 @@ use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
 
 use super::dfs::{OnProgress, Progress};
-use crate::property::check::Checks;
+use crate::property::check::PropertyChecker;
 use crate::state::choices::is_work;
-use crate::state::global::{Flaw, World};
+use crate::state::global::{GlobalState, PathAbort};
 
 /// States between two reports.
 const REPORT_EVERY: u64 = 1_024;
@@ -24,9 +24,9 @@ const REPORT_EVERY: u64 = 1_024;
 pub(crate) const BOUNDS: std::ops::RangeInclusive<u32> = 0..=3;
 
 /// What a bounded search comes to.
-pub(crate) enum Bounded {
+pub(crate) enum BoundedResult {
     /// Nothing is violated within the bound.
-    Nothing,
+    NoViolation,
     /// The choices that lead to a violation.
     Violated(Vec<Choice>),
     /// A limit was hit.
@@ -34,47 +34,47 @@ pub(crate) enum Bounded {
 }
 
 /// A search with so many delays at most.
-pub(crate) struct Delays<'a> {
-    pub(crate) world: &'a mut World,
-    pub(crate) checks: &'a mut Checks,
+pub(crate) struct DelayBoundedSearch<'a> {
+    pub(crate) global: &'a mut GlobalState,
+    pub(crate) checks: &'a mut PropertyChecker,
     pub(crate) states_max: u64,
     pub(crate) depth_max: u32,
     memory_max: u64,
     /// The most that was left, by state and who acted last.
-    left: FxHashMap<(u128, usize), u32>,
+    best_budget: FxHashMap<(u128, usize), u32>,
     pub(crate) transitions: u64,
 }
 
 /// A state on the path.
 struct Frame {
-    mark: crate::state::global::WorldMark,
+    mark: crate::state::global::GlobalMark,
     choices: Vec<(Choice, u32)>,
     next: usize,
-    left: u32,
-    last: usize,
+    remaining: u32,
+    last_process: usize,
     taken: Option<Choice>,
 }
 
-impl<'a> Delays<'a> {
+impl<'a> DelayBoundedSearch<'a> {
     pub(crate) fn new(
-        world: &'a mut World,
-        checks: &'a mut Checks,
+        global: &'a mut GlobalState,
+        checks: &'a mut PropertyChecker,
         limits: &rowlock_model::verdict::Limits,
-    ) -> Delays<'a> {
-        Delays {
-            world,
+    ) -> DelayBoundedSearch<'a> {
+        DelayBoundedSearch {
+            global,
             checks,
             states_max: limits.states,
             depth_max: limits.depth,
             memory_max: limits.memory_bytes,
-            left: FxHashMap::default(),
+            best_budget: FxHashMap::default(),
             transitions: 0,
         }
     }
 
     /// States, told apart by who acted last.
     pub(crate) fn states(&self) -> u64 {
-        self.left.len() as u64
+        self.best_budget.len() as u64
     }
 
     /// Everything that `bound` delays reach. The world is then as before.
@@ -82,53 +82,53 @@ impl<'a> Delays<'a> {
         &mut self,
         bound: u32,
         progress: &mut OnProgress<'_>,
-    ) -> Result<Bounded, Flaw> {
-        self.left.clear();
-        let mark = self.world.mark();
+    ) -> Result<BoundedResult, PathAbort> {
+        self.best_budget.clear();
+        let mark = self.global.mark();
         let found = self.search(bound, mark, progress);
-        self.world.undo_to(mark);
+        self.global.undo_to(mark);
         found
     }
 
     fn search(
         &mut self,
         bound: u32,
-        mark: crate::state::global::WorldMark,
+        mark: crate::state::global::GlobalMark,
         progress: &mut OnProgress<'_>,
-    ) -> Result<Bounded, Flaw> {
+    ) -> Result<BoundedResult, PathAbort> {
         let mut stack: Vec<Frame> = Vec::new();
         // Nobody has acted: the first process is first.
         match self.enter(mark, None, bound, 0)? {
             Some(frame) => stack.push(frame),
-            None => return Ok(Bounded::Violated(Vec::new())),
+            None => return Ok(BoundedResult::Violated(Vec::new())),
         }
         while let Some(frame) = stack.last_mut() {
             let Some((choice, cost)) = frame.choices.get(frame.next).copied() else {
                 let done = stack.pop();
                 if let Some(done) = done.filter(|_| !stack.is_empty()) {
-                    self.world.undo_to(done.mark);
+                    self.global.undo_to(done.mark);
                 }
                 continue;
             };
             frame.next += 1;
             frame.taken = Some(choice);
-            let Some(left) = frame.left.checked_sub(cost) else {
+            let Some(remaining) = frame.remaining.checked_sub(cost) else {
                 continue;
             };
-            let last = self.world.process_of(choice).unwrap_or(frame.last);
-            let mark = self.world.mark();
-            let committed = self.world.db.committed_version();
+            let last = self.global.process_of(choice).unwrap_or(frame.last_process);
+            let mark = self.global.mark();
+            let committed = self.global.db.committed_version();
             self.transitions += 1;
-            let violated = match self.world.apply(choice) {
+            let violated = match self.global.apply(choice) {
                 Ok(()) => {
-                    let key = (self.world.fingerprint(), last);
-                    let known = self.left.get(&key).copied();
-                    if known.is_some_and(|known| known >= left) {
-                        self.world.undo_to(mark);
+                    let key = (self.global.fingerprint(), last);
+                    let known = self.best_budget.get(&key).copied();
+                    if known.is_some_and(|known| known >= remaining) {
+                        self.global.undo_to(mark);
                         continue;
                     }
-                    self.left.insert(key, left);
-                    match self.enter(mark, Some(committed), left, last)? {
+                    self.best_budget.insert(key, remaining);
+                    match self.enter(mark, Some(committed), remaining, last)? {
                         Some(frame) => {
                             stack.push(frame);
                             false
@@ -136,21 +136,21 @@ impl<'a> Delays<'a> {
                         None => true,
                     }
                 }
-                Err(Flaw::Violation { .. }) => true,
-                Err(flaw) => return Err(flaw),
+                Err(PathAbort::Violation { .. }) => true,
+                Err(abort) => return Err(abort),
             };
             if violated {
                 let path = stack.iter().filter_map(|frame| frame.taken).collect();
-                return Ok(Bounded::Violated(path));
+                return Ok(BoundedResult::Violated(path));
             }
-            if let Some(limit) = self.limit(stack.len(), progress) {
-                return Ok(Bounded::Stopped(limit));
+            if let Some(limit) = self.check_limits(stack.len(), progress) {
+                return Ok(BoundedResult::Stopped(limit));
             }
         }
-        Ok(Bounded::Nothing)
+        Ok(BoundedResult::NoViolation)
     }
 
-    fn limit(&self, depth: usize, progress: &mut OnProgress<'_>) -> Option<String> {
+    fn check_limits(&self, depth: usize, progress: &mut OnProgress<'_>) -> Option<String> {
         if self.states() >= self.states_max {
             return Some(format!("{} states", self.states()));
         }
@@ -165,7 +165,7 @@ impl<'a> Delays<'a> {
             transitions: self.transitions,
             depth: depth as u32,
             executions: 0,
-            memory_bytes: self.left.capacity() as u64 * 56 + self.world.bytes(),
+            memory_bytes: self.best_budget.capacity() as u64 * 56 + self.global.bytes(),
         };
         report.report(self.memory_max, progress)
     }
@@ -174,33 +174,33 @@ impl<'a> Delays<'a> {
     /// violated.
     fn enter(
         &mut self,
-        mark: crate::state::global::WorldMark,
+        mark: crate::state::global::GlobalMark,
         committed: Option<u64>,
-        left: u32,
+        remaining: u32,
         last: usize,
-    ) -> Result<Option<Frame>, Flaw> {
-        let mut checked = self.checks.state_behind(self.world, committed);
+    ) -> Result<Option<Frame>, PathAbort> {
+        let mut checked = self.checks.check_after_step(self.global, committed);
         let mut all = Vec::new();
-        let work = self.world.choices(&mut all);
-        if checked.is_ok() && !work && !World::may_advance(&all) {
-            checked = self.checks.end(self.world).map(|_| ());
+        let work = self.global.choices(&mut all);
+        if checked.is_ok() && !work && !GlobalState::may_advance(&all) {
+            checked = self.checks.check_terminal(self.global).map(|_| ());
         }
         match checked {
             Ok(()) => {}
-            Err(Flaw::Violation { .. }) => return Ok(None),
-            Err(flaw) => return Err(flaw),
+            Err(PathAbort::Violation { .. }) => return Ok(None),
+            Err(abort) => return Err(abort),
         }
-        let count = self.world.actors.len();
-        let behind = |choice: &Choice| {
-            let process = self.world.process_of(*choice).unwrap_or(last);
+        let count = self.global.actors.len();
+        let distance = |choice: &Choice| {
+            let process = self.global.process_of(*choice).unwrap_or(last);
             (process + count - last) % count.max(1)
         };
         let mut choices: Vec<(Choice, u32)> = Vec::new();
         let mut works: Vec<Choice> = all.iter().copied().filter(|c| is_work(*c)).collect();
-        works.sort_by_key(behind);
+        works.sort_by_key(distance);
         let (mut cost, mut before) = (0, None);
         for choice in works {
-            let process = behind(&choice);
+            let process = distance(&choice);
             if before.is_some_and(|before| before != process) {
                 cost += 1;
             }
@@ -217,8 +217,8 @@ impl<'a> Delays<'a> {
             mark,
             choices,
             next: 0,
-            left,
-            last,
+            remaining,
+            last_process: last,
             taken: None,
         }))
     }

@@ -7,20 +7,20 @@ use rowlock_model::Guarantee;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
 
-use super::checkpointed::{Checkpoints, Long};
-use super::delay_bounded::{self, Bounded, Delays};
-use super::dfs::{OnProgress, Search, Until};
-use super::dpor::{self, Traces};
+use super::checkpointed::{CheckpointedSearch, Checkpoints};
+use super::delay_bounded::{self, BoundedResult, DelayBoundedSearch};
+use super::dfs::{OnProgress, Search, StopCondition};
+use super::dpor::{self, DporSearch};
 use crate::error::ExploreError;
-use crate::explorer::{Explorer, NO_END, Run};
-use crate::property::liveness::{Graph, Liveness};
-use crate::selfcheck::outcomes::Survey;
+use crate::explorer::{ActiveExploration, Explorer, NO_END};
+use crate::property::liveness::{LivenessChecker, LivenessResult};
+use crate::selfcheck::outcomes::OutcomeSet;
 use crate::state::choices::is_fault;
-use crate::state::global::{Budget, Flaw};
-use rowlock_engine::database::Matters;
+use crate::state::global::{Budget, PathAbort};
+use rowlock_engine::database::Abstraction;
 
 /// States of the search for the smallest schedule of something that was found otherwise.
-const SMALLEST_STATES: u64 = 50_000;
+const MINIMIZE_STATES_MAX: u64 = 50_000;
 
 impl Explorer {
     /// As [`run_with`](Self::run_with), and what few delays reach comes first: errors that need few are
@@ -28,25 +28,28 @@ impl Explorer {
     ///
     /// # Errors
     /// See [`run`](Self::run).
-    pub fn anytime(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
+    pub fn run_delay_bounded(
+        self,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Exploration, ExploreError> {
         let limits = self.limits.clone();
         let mut run = match self.start()? {
             Ok(run) => run,
             Err(exploration) => return Ok(exploration),
         };
         for bound in delay_bounded::BOUNDS {
-            let mut search = Delays::new(&mut run.world, &mut run.checks, &limits);
+            let mut search = DelayBoundedSearch::new(&mut run.global, &mut run.checks, &limits);
             let found = search.run(bound, progress);
             let (states, transitions) = (search.states(), search.transitions);
             let verdict = match found {
-                Ok(Bounded::Nothing) => continue,
-                Ok(Bounded::Stopped(limit)) => {
+                Ok(BoundedResult::NoViolation) => continue,
+                Ok(BoundedResult::Stopped(limit)) => {
                     Verdict::Incomplete(format!("{limit}, with {bound} delays"))
                 }
-                Ok(Bounded::Violated(path)) => run.smaller(path)?,
-                Err(Flaw::Error(error)) => return Err(error),
-                Err(Flaw::Unsupported(what)) => Verdict::Unsupported(Box::new(what)),
-                Err(Flaw::Violation { .. }) => unreachable!("violations are noted"),
+                Ok(BoundedResult::Violated(path)) => run.shrunk_verdict(path)?,
+                Err(PathAbort::Error(error)) => return Err(error),
+                Err(PathAbort::Unsupported(what)) => Verdict::Unsupported(Box::new(what)),
+                Err(PathAbort::Violation { .. }) => unreachable!("violations are noted"),
             };
             let mut counts = run.counts();
             counts.states = states;
@@ -62,7 +65,7 @@ impl Explorer {
     ///
     /// # Errors
     /// See [`run`](Self::run), and [`ExploreError::Checkpoint`].
-    pub fn long(
+    pub fn run_checkpointed(
         self,
         from: Option<&[u8]>,
         checkpoints: &mut Checkpoints<'_>,
@@ -73,23 +76,23 @@ impl Explorer {
             Ok(run) => run,
             Err(exploration) => return Ok(exploration),
         };
-        let search = Long::new(&mut run.world, &mut run.checks, &limits, symmetry);
+        let search = CheckpointedSearch::new(&mut run.global, &mut run.checks, &limits, symmetry);
         let found = search.run(from, checkpoints, progress)?;
         let mut counts = run.counts();
         counts.states = found.states;
         counts.transitions = found.transitions;
         counts.terminal_states = found.terminal_states;
         let verdict = if let Some(path) = found.violation {
-            run.smaller(path)?
+            run.shrunk_verdict(path)?
         } else if let Some(what) = found.unsupported {
             Verdict::Unsupported(Box::new(what))
         } else if let Some(limit) = found.stopped {
             Verdict::Incomplete(limit)
-        } else if let Some(verdict) = run.liveness(&limits, progress)? {
+        } else if let Some(verdict) = run.check_liveness(&limits, progress)? {
             verdict
         } else {
-            match run.vacuous(found.ends) {
-                Some(why) => Verdict::Vacuous(why),
+            match run.vacuity_reason(found.ends) {
+                Some(reason) => Verdict::Vacuous(reason),
                 None => Verdict::Holds,
             }
         };
@@ -105,35 +108,37 @@ impl Explorer {
     ///
     /// # Errors
     /// See [`run`](Self::run).
-    pub fn traces(self, transitions_max: u64) -> Result<Option<Survey>, ExploreError> {
+    pub fn dpor_outcomes(self, transitions_max: u64) -> Result<Option<OutcomeSet>, ExploreError> {
         let limits = self.limits.clone();
-        let tested = dpor::Tested {
-            broken: self.broken,
+        let test_options = dpor::TestOptions {
+            injected_bug: self.injected_bug,
             shuffled: self.shuffled,
         };
         let mut run = self.start_without_verdict()?;
-        run.world.db.set_row_order(Matters::Watched);
-        run.world.db.set_clock(Matters::Watched);
-        if tested.shuffled.is_some() {
+        run.global.db.set_row_order(Abstraction::ExactTracked);
+        run.global
+            .db
+            .set_clock_abstraction(Abstraction::ExactTracked);
+        if test_options.shuffled.is_some() {
             // Statements are numbered as they are met, and an end in which one waits shows its number. A search
             // numbers them as other searches do.
-            let until = Until::Everything;
-            let search = Search::new(&mut run.world, &mut run.checks, &limits, until, None);
+            let until = StopCondition::Exhausted;
+            let search = Search::new(&mut run.global, &mut run.checks, &limits, until, None);
             search.run(&mut |_| ControlFlow::Continue(()))?;
         }
-        let until = dpor::Until {
+        let until = dpor::StopConditions {
             transitions: transitions_max,
             runs: u64::MAX,
             memory_bytes: u64::MAX,
             depth: u32::MAX,
             violation: false,
         };
-        let traces = Traces::new(&mut run.world, &mut run.checks, until, tested);
-        let runs = traces.run(&mut |_| ControlFlow::Continue(()))?;
+        let dpor_search = DporSearch::new(&mut run.global, &mut run.checks, until, test_options);
+        let runs = dpor_search.run(&mut |_| ControlFlow::Continue(()))?;
         if let Some(what) = runs.unsupported {
             return Err(ExploreError::Unsupported(what));
         }
-        Ok(runs.stopped.is_none().then_some(runs.survey))
+        Ok(runs.stopped.is_none().then_some(runs.outcomes))
     }
 
     /// As [`run_with`](Self::run_with), run by run instead of state by state: one run for each order of
@@ -142,42 +147,42 @@ impl Explorer {
     ///
     /// # Errors
     /// See [`run`](Self::run).
-    pub fn run_by_run(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
+    pub fn run_dpor(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
         let limits = self.limits.clone();
         let mut run = match self.start()? {
             Ok(run) => run,
             Err(exploration) => return Ok(exploration),
         };
-        let order = run.world.db.row_order();
+        let order = run.global.db.row_order();
         if run.reductions.row_order {
-            run.world.db.set_row_order(Matters::Watched);
+            run.global.db.set_row_order(Abstraction::ExactTracked);
         }
-        let until = dpor::Until {
+        let until = dpor::StopConditions {
             transitions: u64::MAX,
             runs: limits.states,
             memory_bytes: limits.memory_bytes,
             depth: limits.depth,
             violation: true,
         };
-        let tested = dpor::Tested::default();
-        let traces = Traces::new(&mut run.world, &mut run.checks, until, tested);
-        let runs = traces.run(progress)?;
-        run.world.db.set_row_order(order);
+        let test_options = dpor::TestOptions::default();
+        let dpor_search = DporSearch::new(&mut run.global, &mut run.checks, until, test_options);
+        let runs = dpor_search.run(progress)?;
+        run.global.db.set_row_order(order);
         let mut counts = run.counts();
-        counts.transitions = runs.survey.transitions;
-        counts.executions = runs.survey.states;
-        counts.terminal_states = runs.survey.exact.len() as u64;
+        counts.transitions = runs.outcomes.transitions;
+        counts.executions = runs.outcomes.states;
+        counts.terminal_states = runs.outcomes.exact.len() as u64;
         let verdict = if let Some(path) = runs.violation {
-            run.smaller(path)?
+            run.shrunk_verdict(path)?
         } else if let Some(what) = runs.unsupported {
             Verdict::Unsupported(Box::new(what))
         } else if let Some(limit) = runs.stopped {
             Verdict::Incomplete(limit)
-        } else if let Some(verdict) = run.liveness(&limits, progress)? {
+        } else if let Some(verdict) = run.check_liveness(&limits, progress)? {
             verdict
         } else {
-            match run.vacuous(runs.ends) {
-                Some(why) => Verdict::Vacuous(why),
+            match run.vacuity_reason(runs.ends) {
+                Some(reason) => Verdict::Vacuous(reason),
                 None => Verdict::Holds,
             }
         };
@@ -185,19 +190,23 @@ impl Explorer {
     }
 }
 
-impl Run {
+impl ActiveExploration {
     /// The verdict of a path that violates something, made small.
-    pub(crate) fn smaller(&mut self, path: Vec<Choice>) -> Result<Verdict, ExploreError> {
-        let property = self.violated(&path)?.property;
-        let path = self.world.shrink(&mut self.checks, path, &property)?;
-        let path = self.smallest(path, &property)?;
-        Ok(Verdict::Violated(Box::new(self.violated(&path)?)))
+    pub(crate) fn shrunk_verdict(&mut self, path: Vec<Choice>) -> Result<Verdict, ExploreError> {
+        let property = self.counterexample(&path)?.property;
+        let path = self.global.shrink(&mut self.checks, path, &property)?;
+        let path = self.canonical_counterexample(path, &property)?;
+        Ok(Verdict::Violated(Box::new(self.counterexample(&path)?)))
     }
 
     /// The schedule that the search of all states shows, if one with no more faults than there are in
     /// `path` is small enough; otherwise `path`. So the same error comes out as the same schedule,
     /// however it was found.
-    fn smallest(&mut self, path: Vec<Choice>, property: &str) -> Result<Vec<Choice>, ExploreError> {
+    fn canonical_counterexample(
+        &mut self,
+        path: Vec<Choice>,
+        property: &str,
+    ) -> Result<Vec<Choice>, ExploreError> {
         let used = |kind: fn(&Choice) -> bool| path.iter().filter(|c| kind(c)).count() as u32;
         let narrow = Budget {
             crashes: used(|c| matches!(c, Choice::Crash(_))),
@@ -208,7 +217,7 @@ impl Run {
         };
         // A fault may stand for one of another kind, and saves a move of the clock, which counts less.
         let faults = used(|c| is_fault(*c));
-        let all = self.world.budget;
+        let all = self.global.budget;
         let wide = match faults {
             0 => narrow,
             _ => Budget {
@@ -229,8 +238,8 @@ impl Run {
         let Some((other, complete)) = found else {
             return Ok(path);
         };
-        let same = self.violated(&other)?.property == property;
-        let smaller = complete || self.world.cost(&other) < self.world.cost(&path);
+        let same = self.counterexample(&other)?.property == property;
+        let smaller = complete || self.global.cost(&other) < self.global.cost(&path);
         Ok(if same && smaller { other } else { path })
     }
 
@@ -241,52 +250,58 @@ impl Run {
         budget: Budget,
     ) -> Result<Option<(Vec<Choice>, bool)>, ExploreError> {
         let limits = Limits {
-            states: SMALLEST_STATES,
+            states: MINIMIZE_STATES_MAX,
             ..Limits::default()
         };
-        let counts = (self.world.statements, self.world.waits);
-        let mark = self.world.mark();
-        self.world.set_budget(budget);
-        let until = Until::SmallViolation;
-        let search = Search::new(&mut self.world, &mut self.checks, &limits, until, None);
+        let counts = (self.global.statements, self.global.waits);
+        let mark = self.global.mark();
+        self.global.set_budget(budget);
+        let until = StopCondition::SmallViolation;
+        let search = Search::new(&mut self.global, &mut self.checks, &limits, until, None);
         let found = search.run(&mut |_| ControlFlow::Continue(()));
-        self.world.undo_to(mark);
-        (self.world.statements, self.world.waits) = counts;
+        self.global.undo_to(mark);
+        (self.global.statements, self.global.waits) = counts;
         let found = found?;
         if found.violations.is_empty() {
             return Ok(None);
         }
-        let world = &self.world;
+        let global = &self.global;
         let path = found.graph.smallest_path(
             &found.violations,
-            |choice| world.process_of(choice),
-            world.actors.len(),
+            |choice| global.process_of(choice),
+            global.actors.len(),
         );
         Ok(Some((path, found.stopped.is_none())))
     }
 
     /// What was asked about loops, once everything else holds: `None` if nothing is wrong.
-    pub(crate) fn liveness(
+    pub(crate) fn check_liveness(
         &mut self,
         limits: &rowlock_model::verdict::Limits,
         progress: &mut OnProgress<'_>,
     ) -> Result<Option<Verdict>, ExploreError> {
-        let asks =
-            |wanted: &&Guarantee| matches!(wanted, Guarantee::CanFinish | Guarantee::NoStarvation);
-        let wanted: Vec<Guarantee> = self.guarantees.iter().filter(asks).copied().collect();
-        if wanted.is_empty() {
+        let is_liveness = |requested: &&Guarantee| {
+            matches!(requested, Guarantee::CanFinish | Guarantee::NoStarvation)
+        };
+        let requested: Vec<Guarantee> = self
+            .guarantees
+            .iter()
+            .filter(is_liveness)
+            .copied()
+            .collect();
+        if requested.is_empty() {
             return Ok(None);
         }
         // A loop must come back to the very state, whatever the search before has left out.
-        self.world.db.set_row_order(Matters::Always);
-        let graph = Graph::new(&mut self.world, &mut self.checks, limits);
-        Ok(match graph.run(&wanted, progress)? {
-            Liveness::Live => None,
-            Liveness::Cut => Some(Verdict::Vacuous(NO_END.to_owned())),
-            Liveness::Unsupported(what) => Some(Verdict::Unsupported(Box::new(what))),
-            Liveness::Stopped(limit) => Some(Verdict::Incomplete(limit)),
-            Liveness::Violated(guarantee, detail, path, matters) => {
-                let replayed = self.world.replay(&mut self.checks, &path)?;
+        self.global.db.set_row_order(Abstraction::Exact);
+        let graph = LivenessChecker::new(&mut self.global, &mut self.checks, limits);
+        Ok(match graph.run(&requested, progress)? {
+            LivenessResult::Holds => None,
+            LivenessResult::Truncated => Some(Verdict::Vacuous(NO_END.to_owned())),
+            LivenessResult::Unsupported(what) => Some(Verdict::Unsupported(Box::new(what))),
+            LivenessResult::Stopped(limit) => Some(Verdict::Incomplete(limit)),
+            LivenessResult::Violated(guarantee, detail, path, matters) => {
+                let replayed = self.global.replay(&mut self.checks, &path)?;
                 Some(Verdict::Violated(Box::new(Violation {
                     property: guarantee.name().to_owned(),
                     detail,

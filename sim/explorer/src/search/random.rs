@@ -6,13 +6,13 @@ use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Unsupported, Verdict};
 
 use super::dfs::{OnProgress, Progress};
-use super::strategy::{Chooser, Seen, Strategy};
+use super::strategy::{Coverage, Scheduler, Strategy};
 use crate::error::ExploreError;
-use crate::property::check::Checks;
+use crate::property::check::PropertyChecker;
 use crate::state::choices::is_work;
-use crate::state::global::{Budget, Flaw, World};
-use crate::state::hash::Key;
-use crate::state::visited::Table;
+use crate::state::global::{Budget, GlobalState, PathAbort};
+use crate::state::hash::StateKey;
+use crate::state::visited::VisitedTable;
 
 /// What to run at random.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Random {
     /// Whether this is the verdict of random executions that have all run and found nothing, and not of some
     /// that a limit has cut short.
     pub fn found_nothing(verdict: &Verdict) -> bool {
-        matches!(verdict, Verdict::Incomplete(why) if why.contains(FOUND_NOTHING))
+        matches!(verdict, Verdict::Incomplete(reason) if reason.contains(FOUND_NOTHING))
     }
 }
 
@@ -59,11 +59,11 @@ const REPORT_EVERY: u64 = 128;
 
 /// What random executions found.
 #[derive(Debug, Default)]
-pub(crate) struct Sampled {
+pub(crate) struct SampleResult {
     pub(crate) executions: u64,
     pub(crate) transitions: u64,
     /// If they were counted.
-    pub(crate) seen: Option<Seen>,
+    pub(crate) coverage: Option<Coverage>,
     pub(crate) ends: u64,
     /// The choices of the first execution that violates a property.
     pub(crate) violation: Option<Vec<Choice>>,
@@ -72,27 +72,27 @@ pub(crate) struct Sampled {
 }
 
 pub(crate) struct Sampler<'a> {
-    world: &'a mut World,
-    checks: &'a mut Checks,
+    global: &'a mut GlobalState,
+    checks: &'a mut PropertyChecker,
     scheduling: ChaCha8Rng,
     faults: ChaCha8Rng,
-    chooser: Chooser,
+    scheduler: Scheduler,
     work: Vec<Choice>,
     /// The states that were met, if they are counted, and how often each.
-    visited: Option<Table>,
-    met: Vec<u32>,
+    visited: Option<VisitedTable>,
+    visit_counts: Vec<u32>,
     states_max: u64,
     depth_max: u32,
     memory_max: u64,
     /// Events of the longest execution so far: faults are spread over that length.
     length: u64,
-    sampled: Sampled,
+    result: SampleResult,
 }
 
 impl<'a> Sampler<'a> {
     pub(crate) fn new(
-        world: &'a mut World,
-        checks: &'a mut Checks,
+        global: &'a mut GlobalState,
+        checks: &'a mut PropertyChecker,
         random: Random,
         limits: &rowlock_model::verdict::Limits,
     ) -> Sampler<'a> {
@@ -102,19 +102,19 @@ impl<'a> Sampler<'a> {
             rng
         };
         Sampler {
-            chooser: Chooser::new(random.strategy, world.actors.len()),
+            scheduler: Scheduler::new(random.strategy, global.actors.len()),
             work: Vec::new(),
-            world,
+            global,
             checks,
             scheduling: stream(SCHEDULING),
             faults: stream(FAULTS),
-            visited: random.coverage.then(Table::default),
-            met: Vec::new(),
+            visited: random.coverage.then(VisitedTable::default),
+            visit_counts: Vec::new(),
             states_max: limits.states,
             depth_max: limits.depth,
             memory_max: limits.memory_bytes,
             length: 1,
-            sampled: Sampled::default(),
+            result: SampleResult::default(),
         }
     }
 
@@ -122,67 +122,83 @@ impl<'a> Sampler<'a> {
         mut self,
         executions: u64,
         progress: &mut OnProgress<'_>,
-    ) -> Result<Sampled, ExploreError> {
+    ) -> Result<SampleResult, ExploreError> {
         self.checks.occurred.fill(false);
-        let mark = self.world.mark();
+        let mark = self.global.mark();
         let (mut path, mut choices) = (Vec::new(), Vec::new());
-        self.world.tracking = self.chooser.tracks();
-        self.world.is_hashed = self.visited.is_some();
-        while self.sampled.executions < executions {
+        self.global.tracks_footprints = self.scheduler.needs_footprints();
+        self.global.is_hashed = self.visited.is_some();
+        while self.result.executions < executions {
             path.clear();
-            self.chooser.begin(&mut self.scheduling, self.length);
-            let flaw = self.execute(&mut path, &mut choices).err();
-            self.world.undo_to(mark);
-            self.sampled.executions += 1;
+            self.scheduler.begin(&mut self.scheduling, self.length);
+            let abort = self.execute(&mut path, &mut choices).err();
+            self.global.undo_to(mark);
+            self.result.executions += 1;
             self.length = self.length.max(path.len() as u64);
-            match flaw {
+            match abort {
                 None => {}
-                Some(Flaw::Error(error)) => return Err(error),
-                Some(Flaw::Unsupported(what)) => {
-                    self.sampled.unsupported = Some(what);
+                Some(PathAbort::Error(error)) => return Err(error),
+                Some(PathAbort::Unsupported(what)) => {
+                    self.result.unsupported = Some(what);
                     break;
                 }
-                Some(Flaw::Violation { .. }) => {
-                    self.sampled.violation = Some(path);
+                Some(PathAbort::Violation { .. }) => {
+                    self.result.violation = Some(path);
                     break;
                 }
             }
-            if self.sampled.executions.is_multiple_of(REPORT_EVERY)
-                && let Some(why) = self.progress().report(self.memory_max, progress)
+            if self.result.executions.is_multiple_of(REPORT_EVERY)
+                && let Some(reason) = self.progress().report(self.memory_max, progress)
             {
-                self.sampled.stopped = Some(why);
+                self.result.stopped = Some(reason);
             }
-            if self.sampled.stopped.is_some() {
+            if self.result.stopped.is_some() {
                 break;
             }
         }
-        self.world.tracking = false;
-        self.world.is_hashed = true;
-        self.sampled.seen = self.visited.as_ref().map(|visited| Seen {
-            once: self.met.iter().copied().filter(|n| *n == 1).count() as u64,
-            twice: self.met.iter().copied().filter(|n| *n == 2).count() as u64,
+        self.global.tracks_footprints = false;
+        self.global.is_hashed = true;
+        self.result.coverage = self.visited.as_ref().map(|visited| Coverage {
+            once: self
+                .visit_counts
+                .iter()
+                .copied()
+                .filter(|n| *n == 1)
+                .count() as u64,
+            twice: self
+                .visit_counts
+                .iter()
+                .copied()
+                .filter(|n| *n == 2)
+                .count() as u64,
             distinct: visited.len() as u64,
             is_full: visited.len() as u64 >= self.states_max,
-            met: self.met.iter().copied().map(u64::from).sum(),
+            visits: self.visit_counts.iter().copied().map(u64::from).sum(),
         });
-        Ok(self.sampled)
+        Ok(self.result)
     }
 
     /// One execution from the initial state to an end.
-    fn execute(&mut self, path: &mut Vec<Choice>, choices: &mut Vec<Choice>) -> Result<(), Flaw> {
+    fn execute(
+        &mut self,
+        path: &mut Vec<Choice>,
+        choices: &mut Vec<Choice>,
+    ) -> Result<(), PathAbort> {
         let mut points = self.fault_points();
-        self.checks.state(self.world)?;
-        let mut committed = self.world.db.committed_version();
+        self.checks.check_state(self.global)?;
+        let mut committed = self.global.db.committed_version();
         loop {
             choices.clear();
-            let work = self.world.choices(choices);
-            let faults = match self.world.budget == Budget::default() {
+            let work = self.global.choices(choices);
+            let faults = match self.global.budget == Budget::default() {
                 true => 0,
                 false => choices.iter().filter(|c| !is_work(**c)).count(),
             };
-            if !work && !World::may_advance(choices) {
-                if self.checks.end(self.world)? == crate::property::check::End::Over {
-                    self.sampled.ends += 1;
+            if !work && !GlobalState::may_advance(choices) {
+                if self.checks.check_terminal(self.global)?
+                    == crate::property::check::TerminalKind::Finished
+                {
+                    self.result.ends += 1;
                 }
                 return Ok(());
             }
@@ -194,13 +210,13 @@ impl<'a> Sampler<'a> {
             let choice = match fault {
                 true => {
                     // Without work only time can help.
-                    let helps =
+                    let is_candidate =
                         |c: &Choice| !is_work(*c) && (work || matches!(c, Choice::Advance(_)));
-                    let among = choices.iter().filter(|c| helps(c)).count();
-                    let at = draw(&mut self.faults, among);
+                    let candidates = choices.iter().filter(|c| is_candidate(c)).count();
+                    let at = random_below(&mut self.faults, candidates);
                     *choices
                         .iter()
-                        .filter(|c| helps(c))
+                        .filter(|c| is_candidate(c))
                         .nth(at)
                         .expect("counted")
                 }
@@ -214,39 +230,40 @@ impl<'a> Sampler<'a> {
                             &self.work
                         }
                     };
-                    self.chooser.choose(&mut self.scheduling, self.world, work)
+                    self.scheduler
+                        .choose(&mut self.scheduling, self.global, work)
                 }
             };
             path.push(choice);
-            self.sampled.transitions += 1;
-            let tracks = self.chooser.tracks();
-            let place = match tracks {
-                true => Chooser::place(self.world, choice),
+            self.result.transitions += 1;
+            let tracks = self.scheduler.needs_footprints();
+            let site = match tracks {
+                true => Scheduler::request_site(self.global, choice),
                 false => None,
             };
-            self.world.apply(choice)?;
+            self.global.apply(choice)?;
             if tracks {
-                self.chooser.took(self.world, choice, place);
+                self.scheduler.record_step(self.global, choice, site);
             }
-            self.checks.state_behind(self.world, Some(committed))?;
-            committed = self.world.db.committed_version();
+            self.checks.check_after_step(self.global, Some(committed))?;
+            committed = self.global.db.committed_version();
             if let Some(visited) = &mut self.visited {
-                let key = Key::from(self.world.fingerprint());
+                let key = StateKey::from(self.global.fingerprint());
                 let full = visited.len() as u64 >= self.states_max;
                 match visited.find(key) {
                     Some(state) => {
-                        let met = &mut self.met[state as usize];
-                        *met = met.saturating_add(1);
+                        let visits = &mut self.visit_counts[state as usize];
+                        *visits = visits.saturating_add(1);
                     }
                     None if full => {}
                     None => {
                         visited.add(key);
-                        self.met.push(1);
+                        self.visit_counts.push(1);
                     }
                 }
             }
             if path.len() as u64 > u64::from(self.depth_max) {
-                self.sampled.stopped = Some(format!("depth {}", self.depth_max));
+                self.result.stopped = Some(format!("depth {}", self.depth_max));
                 return Ok(());
             }
         }
@@ -256,7 +273,7 @@ impl<'a> Sampler<'a> {
     /// bounds, at points drawn over the length of an execution. Drawn event by event they would
     /// nearly all happen at its beginning. Descending.
     fn fault_points(&mut self) -> Vec<u64> {
-        let budget = self.world.budget;
+        let budget = self.global.budget;
         let all = [
             budget.crashes,
             budget.kills,
@@ -264,14 +281,14 @@ impl<'a> Sampler<'a> {
             budget.clock,
             budget.cancels,
         ];
-        let most: usize = all.iter().map(|n| *n as usize).sum();
-        if most == 0 {
+        let total: usize = all.iter().map(|n| *n as usize).sum();
+        if total == 0 {
             return Vec::new();
         }
-        let count = draw(&mut self.faults, most + 1);
+        let count = random_below(&mut self.faults, total + 1);
         let length = self.length as usize;
         let mut points: Vec<u64> = (0..count)
-            .map(|_| draw(&mut self.faults, length) as u64)
+            .map(|_| random_below(&mut self.faults, length) as u64)
             .collect();
         points.sort_unstable_by(|a, b| b.cmp(a));
         points
@@ -279,18 +296,18 @@ impl<'a> Sampler<'a> {
 
     fn progress(&self) -> Progress {
         Progress {
-            states: self.visited.as_ref().map_or(0, Table::len) as u64,
-            transitions: self.sampled.transitions,
+            states: self.visited.as_ref().map_or(0, VisitedTable::len) as u64,
+            transitions: self.result.transitions,
             depth: self.length as u32,
-            executions: self.sampled.executions,
-            memory_bytes: self.visited.as_ref().map_or(0, Table::bytes)
-                + size_of_val(&*self.met) as u64
-                + self.world.bytes(),
+            executions: self.result.executions,
+            memory_bytes: self.visited.as_ref().map_or(0, VisitedTable::bytes)
+                + size_of_val(&*self.visit_counts) as u64
+                + self.global.bytes(),
         }
     }
 }
 
 /// A number below `n`, near enough to uniform for small `n`.
-pub(crate) fn draw(rng: &mut impl Rng, n: usize) -> usize {
+pub(crate) fn random_below(rng: &mut impl Rng, n: usize) -> usize {
     ((u128::from(rng.next_u64()) * n as u128) >> 64) as usize
 }

@@ -1,34 +1,34 @@
 //! Running one sequence of choices, and writing down what each of them did.
 
 use rowlock_model::schedule::{Choice, Event, Schedule, Statement};
-use rowlock_model::{Outcome, Reply};
+use rowlock_model::{Outcome, QueryResult};
 
 use crate::error::ExploreError;
-use crate::property::check::{Checks, End};
-use crate::runtime::Ask;
-use crate::state::global::{Flaw, World};
-use rowlock_engine::database::Answer;
+use crate::property::check::{PropertyChecker, TerminalKind};
+use crate::runtime::HostRequest;
+use crate::state::global::{GlobalState, PathAbort};
+use rowlock_engine::database::Response;
 
 /// A schedule that was run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Replayed {
+pub struct ReplayResult {
     /// The events with statements and outcomes, up to the first violation.
     pub schedule: Schedule,
     /// The property that does not hold, and what was seen.
     pub violation: Option<(String, String)>,
     /// The events that the violated monitor took note of.
-    pub matters: Vec<usize>,
+    pub relevant_events: Vec<usize>,
     /// Whether nothing was left to do at the end.
-    pub over: bool,
+    pub finished: bool,
 }
 
-impl World {
+impl GlobalState {
     /// Runs `choices` from the present state, which is put back afterwards.
     pub(crate) fn replay(
         &mut self,
-        checks: &mut Checks,
+        checks: &mut PropertyChecker,
         choices: &[Choice],
-    ) -> Result<Replayed, ExploreError> {
+    ) -> Result<ReplayResult, ExploreError> {
         let mark = self.mark();
         self.recording = true;
         let result = self.replay_from_here(checks, choices);
@@ -36,75 +36,75 @@ impl World {
         self.undo_to(mark);
         match result {
             Ok(replayed) => Ok(replayed),
-            Err(Flaw::Error(error)) => Err(error),
-            Err(Flaw::Unsupported(what)) => Err(ExploreError::Actor {
+            Err(PathAbort::Error(error)) => Err(error),
+            Err(PathAbort::Unsupported(what)) => Err(ExploreError::Actor {
                 process: String::new(),
                 detail: what.to_string(),
             }),
-            Err(Flaw::Violation { .. }) => unreachable!("violations are noted"),
+            Err(PathAbort::Violation { .. }) => unreachable!("violations are noted"),
         }
     }
 
     fn replay_from_here(
         &mut self,
-        checks: &mut Checks,
+        checks: &mut PropertyChecker,
         choices: &[Choice],
-    ) -> Result<Replayed, Flaw> {
-        let mut replayed = Replayed::default();
+    ) -> Result<ReplayResult, PathAbort> {
+        let mut replayed = ReplayResult::default();
         let mut histories = vec![self.monitor_states.clone()];
         let mut enabled = Vec::new();
-        let mut flaw = checks.state(self).err();
+        let mut abort = checks.check_state(self).err();
         for (at, choice) in choices.iter().enumerate() {
-            if flaw.is_some() {
+            if abort.is_some() {
                 break;
             }
             enabled.clear();
             self.choices(&mut enabled);
             if !is_enabled(*choice, &enabled) {
-                return Err(Flaw::Error(ExploreError::Schedule {
+                return Err(PathAbort::Error(ExploreError::Schedule {
                     number: at + 1,
                     event: self.describe(*choice),
-                    possible: self.describe_all(&enabled),
+                    enabled: self.describe_all(&enabled),
                 }));
             }
             let committed = self.db.committed_version();
-            flaw = self.apply(*choice).err();
-            replayed.schedule.events.push(self.event(*choice));
+            abort = self.apply(*choice).err();
+            replayed.schedule.events.push(self.last_event(*choice));
             histories.push(self.monitor_states.clone());
-            if flaw.is_none() {
-                flaw = checks.state_behind(self, Some(committed)).err();
+            if abort.is_none() {
+                abort = checks.check_after_step(self, Some(committed)).err();
             }
         }
-        let seen = flaw.is_some();
-        if flaw.is_none() {
+        let seen = abort.is_some();
+        if abort.is_none() {
             enabled.clear();
             let work = self.choices(&mut enabled);
-            if !work && !World::may_advance(&enabled) {
-                match checks.end(self) {
-                    Ok(end) => replayed.over = end == End::Over,
-                    Err(found) => flaw = Some(found),
+            if !work && !GlobalState::may_advance(&enabled) {
+                match checks.check_terminal(self) {
+                    Ok(end) => replayed.finished = end == TerminalKind::Finished,
+                    Err(found) => abort = Some(found),
                 }
             }
         }
-        match flaw {
+        match abort {
             None => {}
-            Some(Flaw::Violation { property, detail }) => {
-                replayed.matters = self.matters(&property, &histories, seen);
+            Some(PathAbort::Violation { property, detail }) => {
+                replayed.relevant_events = self.relevant_events(&property, &histories, seen);
                 replayed.violation = Some((property, detail));
             }
-            Some(flaw) => return Err(flaw),
+            Some(abort) => return Err(abort),
         }
         Ok(replayed)
     }
 
     /// The events at which the monitor of `property` changed its mind, and the last one if it is
     /// what the monitor has `seen` to violate the property.
-    fn matters(&self, property: &str, histories: &[Vec<u32>], seen: bool) -> Vec<usize> {
+    fn relevant_events(&self, property: &str, histories: &[Vec<u32>], seen: bool) -> Vec<usize> {
         let is_anomaly = |g: &rowlock_model::Guarantee| g.name() == property;
         if let Some(history) = &self.history
             && rowlock_model::Guarantee::ANOMALIES.iter().any(is_anomaly)
         {
-            return history.matters.clone();
+            return history.cycle_events.clone();
         }
         let Some(monitor) = self.monitors.iter().position(|m| m.name() == property) else {
             return Vec::new();
@@ -118,66 +118,73 @@ impl World {
     }
 
     /// What the last choice did.
-    fn event(&self, choice: Choice) -> Event {
-        let happened = &self.happened;
+    fn last_event(&self, choice: Choice) -> Event {
+        let happened = &self.effects;
         let session = happened.session.map(usize::from);
         let actor = match (choice, session, happened.process) {
             (Choice::Crash(_), _, Some(p)) | (_, None, Some(p)) => {
                 self.actors[usize::from(p)].name.clone()
             }
-            (_, Some(line), _) => self.session_name(line),
+            (_, Some(conn), _) => self.session_name(conn),
             (_, None, None) => "".into(),
         };
         let sent = matches!(choice, Choice::Step(..) | Choice::Lose(..));
-        let asked = happened.request.and_then(|(node, at)| {
+        let request = happened.request.and_then(|(node, at)| {
             let process = usize::from(happened.process?);
             let trie = &self.tries[self.actors[process].trie];
-            Some(trie.node(node).ask(at).clone())
+            Some(trie.node(node).host_request(at).clone())
         });
-        let statement = match asked.filter(|_| sent) {
-            Some(Ask::Exec(_, sql, args)) => Some(Statement {
+        let statement = match request.filter(|_| sent) {
+            Some(HostRequest::Exec(_, sql, args)) => Some(Statement {
                 sql,
                 args: args.to_vec(),
                 batch: false,
             }),
-            Some(Ask::Batch(_, sql)) => Some(Statement {
+            Some(HostRequest::Batch(_, sql)) => Some(Statement {
                 sql,
                 args: Vec::new(),
                 batch: true,
             }),
-            Some(Ask::Connect | Ask::Sleep(_)) | None => None,
+            Some(HostRequest::Connect | HostRequest::Sleep(_)) | None => None,
         };
         Event {
             choice,
             actor,
-            step: self.label(happened),
+            step: self.step_label(happened),
             statement,
-            outcome: self.outcome(session),
+            outcome: self.last_outcome(session),
         }
     }
 
-    fn outcome(&self, session: Option<usize>) -> Option<Outcome> {
-        if self.happened.waits {
+    fn last_outcome(&self, session: Option<usize>) -> Option<Outcome> {
+        if self.effects.waits {
             return Some(Outcome::Waits(self.blockers(session?)));
         }
-        if self.happened.pauses {
-            let line = session?;
+        if self.effects.pauses {
+            let conn = session?;
             let pauses = self.db.pauses();
-            let pause = pauses.into_iter().find(|p| self.line_of(p.session) == line);
+            let pause = pauses
+                .into_iter()
+                .find(|p| self.connection_index(p.session) == conn);
             return Some(Outcome::Pauses(pause.map_or(String::new(), |p| p.before)));
         }
-        self.happened.answer.as_ref().map(outcome_of)
+        self.effects.response.as_ref().map(response_outcome)
     }
 
     /// The names of the sessions that a session waits for, sorted.
-    fn blockers(&self, line: usize) -> Vec<String> {
+    fn blockers(&self, conn: usize) -> Vec<String> {
         let waits = self.db.waits();
-        let wait = waits.iter().find(|wait| self.line_of(wait.session) == line);
+        let wait = waits
+            .iter()
+            .find(|wait| self.connection_index(wait.session) == conn);
         let mut names: Vec<String> = wait
             .map(|wait| wait.blockers.as_slice())
             .unwrap_or_default()
             .iter()
-            .map(|session| self.session_name(self.line_of(*session)).to_string())
+            .map(|session| {
+                self.session_name(self.connection_index(*session))
+                    .to_string()
+            })
             .collect();
         names.sort();
         names
@@ -190,11 +197,11 @@ impl World {
                 Some(actor) => actor.name.to_string(),
                 None => format!("process {}", p.0),
             };
-        let session = |s: rowlock_model::schedule::SessionId| match self.lines.get(usize::from(s.0))
-        {
-            Some(_) => self.session_name(usize::from(s.0)).to_string(),
-            None => format!("session {}", s.0),
-        };
+        let session =
+            |s: rowlock_model::schedule::SessionId| match self.connections.get(usize::from(s.0)) {
+                Some(_) => self.session_name(usize::from(s.0)).to_string(),
+                None => format!("session {}", s.0),
+            };
         match choice {
             Choice::Step(p, r) => format!("{} request {}", process(p), r.0),
             Choice::Resume(s) => format!("{} resumes", session(s)),
@@ -234,14 +241,14 @@ fn is_enabled(choice: Choice, enabled: &[Choice]) -> bool {
 }
 
 /// The answer as schedules write it: of a script, its error or its last reply.
-pub(crate) fn outcome_of(answer: &Answer) -> Outcome {
-    match answer {
-        Answer::Exec(result) => Outcome::of(result),
-        Answer::Batch(Err(error)) => Outcome::Failed(error.clone()),
-        Answer::Batch(Ok(batch)) => match (&batch.error, batch.replies.last()) {
+pub(crate) fn response_outcome(response: &Response) -> Outcome {
+    match response {
+        Response::Exec(result) => Outcome::from_result(result),
+        Response::Batch(Err(error)) => Outcome::Failed(error.clone()),
+        Response::Batch(Ok(batch)) => match (&batch.error, batch.replies.last()) {
             (Some(error), _) => Outcome::Failed(error.clone()),
             (None, Some(reply)) => Outcome::Done(reply.clone()),
-            (None, None) => Outcome::Done(Reply::default()),
+            (None, None) => Outcome::Done(QueryResult::default()),
         },
     }
 }

@@ -9,22 +9,22 @@
 use rowlock_model::schedule::Choice;
 
 use crate::error::ExploreError;
-use crate::property::check::Checks;
+use crate::property::check::PropertyChecker;
 use crate::state::choices::is_fault;
-use crate::state::global::{Flaw, World};
-use crate::state::graph::Packed;
+use crate::state::global::{GlobalState, PathAbort};
+use crate::state::graph::PackedChoice;
 
 /// Runs of a schedule after which it is small enough.
 const ATTEMPTS_MAX: u32 = 20_000;
 
 /// What counts, most important first.
-type Cost = (usize, usize, usize, usize, Vec<Packed>);
+type Cost = (usize, usize, usize, usize, Vec<PackedChoice>);
 
-impl World {
+impl GlobalState {
     /// Makes a failing schedule smaller, as long as the same property still fails.
     pub(crate) fn shrink(
         &mut self,
-        checks: &mut Checks,
+        checks: &mut PropertyChecker,
         path: Vec<Choice>,
         property: &str,
     ) -> Result<Vec<Choice>, ExploreError> {
@@ -32,7 +32,7 @@ impl World {
         let mut best = path;
         loop {
             let before = self.cost(&best);
-            self.leave_out(checks, &mut best, property, &mut attempts)?;
+            self.remove_events(checks, &mut best, property, &mut attempts)?;
             self.rearrange(checks, &mut best, property, &mut attempts)?;
             if self.cost(&best) >= before || attempts == 0 {
                 return Ok(best);
@@ -42,7 +42,7 @@ impl World {
 
     pub(crate) fn cost(&self, path: &[Choice]) -> Cost {
         let faults = path.iter().filter(|choice| is_fault(**choice)).count();
-        let moves = path.iter().filter(|c| matches!(c, Choice::Advance(_)));
+        let advances = path.iter().filter(|c| matches!(c, Choice::Advance(_)));
         let workers: Vec<usize> = path
             .iter()
             .filter(|choice| {
@@ -54,14 +54,17 @@ impl World {
             .filter_map(|choice| self.process_of(*choice))
             .collect();
         let switches = workers.windows(2).filter(|pair| pair[0] != pair[1]).count();
-        let order = path.iter().map(|choice| Packed::from(*choice)).collect();
-        (faults, moves.count(), switches, path.len(), order)
+        let order = path
+            .iter()
+            .map(|choice| PackedChoice::from(*choice))
+            .collect();
+        (faults, advances.count(), switches, path.len(), order)
     }
 
     /// Leaves out stretches of events, long ones first, then single ones.
-    fn leave_out(
+    fn remove_events(
         &mut self,
-        checks: &mut Checks,
+        checks: &mut PropertyChecker,
         best: &mut Vec<Choice>,
         property: &str,
         attempts: &mut u32,
@@ -72,7 +75,7 @@ impl World {
             while at < best.len() {
                 let mut shorter = best.clone();
                 shorter.drain(at..(at + size).min(best.len()));
-                if !self.takes(checks, best, &shorter, property, attempts)? {
+                if !self.try_candidate(checks, best, &shorter, property, attempts)? {
                     at += size;
                 }
             }
@@ -84,7 +87,7 @@ impl World {
     /// Moves each event to others of its process, or one place to the front.
     fn rearrange(
         &mut self,
-        checks: &mut Checks,
+        checks: &mut PropertyChecker,
         best: &mut Vec<Choice>,
         property: &str,
         attempts: &mut u32,
@@ -93,20 +96,20 @@ impl World {
         while at < best.len() {
             let process = self.process_of(best[at]);
             let same = |other: &Choice| self.process_of(*other) == process;
-            let mut places: Vec<usize> = Vec::new();
-            places.extend(best[..at].iter().rposition(same).map(|before| before + 1));
-            places.push(at - 1);
-            places.extend(best[at + 1..].iter().position(same).map(|next| at + next));
+            let mut positions: Vec<usize> = Vec::new();
+            positions.extend(best[..at].iter().rposition(same).map(|before| before + 1));
+            positions.push(at - 1);
+            positions.extend(best[at + 1..].iter().position(same).map(|next| at + next));
             let mut moved = false;
-            for place in places {
-                if place == at {
+            for position in positions {
+                if position == at {
                     continue;
                 }
                 let mut other = best.clone();
                 let event = other.remove(at);
-                other.insert(place.min(other.len()), event);
+                other.insert(position.min(other.len()), event);
                 if self.cost(&other) < self.cost(best)
-                    && self.takes(checks, best, &other, property, attempts)?
+                    && self.try_candidate(checks, best, &other, property, attempts)?
                 {
                     moved = true;
                     break;
@@ -118,19 +121,19 @@ impl World {
     }
 
     /// Whether `other`, as far as it is possible, fails as well and is smaller: then it is the best one.
-    fn takes(
+    fn try_candidate(
         &mut self,
-        checks: &mut Checks,
+        checks: &mut PropertyChecker,
         best: &mut Vec<Choice>,
         other: &[Choice],
         property: &str,
         attempts: &mut u32,
     ) -> Result<bool, ExploreError> {
-        let Some(left) = attempts.checked_sub(1) else {
+        let Some(remaining) = attempts.checked_sub(1) else {
             return Ok(false);
         };
-        *attempts = left;
-        let Some(taken) = self.fails(checks, other, property)? else {
+        *attempts = remaining;
+        let Some(taken) = self.run_candidate(checks, other, property)? else {
             return Ok(false);
         };
         let smaller = self.cost(&taken) < self.cost(best);
@@ -142,18 +145,18 @@ impl World {
 
     /// Runs those of `path` that are possible where they stand; what was run, if the property
     /// fails.
-    fn fails(
+    fn run_candidate(
         &mut self,
-        checks: &mut Checks,
+        checks: &mut PropertyChecker,
         path: &[Choice],
         property: &str,
     ) -> Result<Option<Vec<Choice>>, ExploreError> {
         let mark = self.mark();
         let mut taken = Vec::new();
         let mut enabled = Vec::new();
-        let mut flaw = checks.state(self).err();
+        let mut abort = checks.check_state(self).err();
         for choice in path {
-            if flaw.is_some() {
+            if abort.is_some() {
                 break;
             }
             enabled.clear();
@@ -161,23 +164,23 @@ impl World {
             if enabled.contains(choice) {
                 taken.push(*choice);
                 let committed = self.db.committed_version();
-                flaw = self
+                abort = self
                     .apply(*choice)
                     .err()
-                    .or_else(|| checks.state_behind(self, Some(committed)).err());
+                    .or_else(|| checks.check_after_step(self, Some(committed)).err());
             }
         }
-        if flaw.is_none() {
+        if abort.is_none() {
             enabled.clear();
             let work = self.choices(&mut enabled);
-            if !work && !World::may_advance(&enabled) {
-                flaw = checks.end(self).err();
+            if !work && !GlobalState::may_advance(&enabled) {
+                abort = checks.check_terminal(self).err();
             }
         }
         self.undo_to(mark);
-        match flaw {
-            Some(Flaw::Error(error)) => Err(error),
-            Some(Flaw::Violation {
+        match abort {
+            Some(PathAbort::Error(error)) => Err(error),
+            Some(PathAbort::Violation {
                 property: found, ..
             }) if found == property => Ok(Some(taken)),
             _ => Ok(None),

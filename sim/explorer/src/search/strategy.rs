@@ -8,10 +8,10 @@ use rand_core::Rng;
 use rowlock_model::schedule::{Choice, ProcessId};
 use rustc_hash::FxHashMap;
 
-use super::random::draw;
-use crate::reduction::footprints::{FootprintId, Footprints};
-use crate::state::global::World;
-use crate::state::graph::Packed;
+use super::random::random_below;
+use crate::reduction::footprints::{FootprintId, FootprintInterner};
+use crate::state::global::GlobalState;
+use crate::state::graph::PackedChoice;
 use crate::state::trie::NodeId;
 
 /// How random executions choose who goes on. Faults and moves of the clock are placed the same way
@@ -40,77 +40,86 @@ pub enum Strategy {
 
 /// A strategy at work.
 #[derive(Debug)]
-pub(crate) struct Chooser {
+pub(crate) struct Scheduler {
     strategy: Strategy,
     /// Priorities of processes, and what is left of the points at which one falls behind.
     priorities: Vec<u64>,
-    falls: Vec<u64>,
+    change_points: Vec<u64>,
     /// Priorities of possible steps.
-    drawn: FxHashMap<Packed, u64>,
-    footprints: Footprints,
+    step_priorities: FxHashMap<PackedChoice, u64>,
+    footprints: FootprintInterner,
     /// What steps touched when they were last taken: a guess of what they will touch.
-    touched: FxHashMap<Place, FootprintId>,
+    last_footprints: FxHashMap<RequestSite, FootprintId>,
     /// Steps of each process in this execution, and the most in an earlier one.
-    done: Vec<u64>,
-    most: Vec<u64>,
+    steps_taken: Vec<u64>,
+    max_steps: Vec<u64>,
     steps: u64,
 }
 
 /// A request of a program, wherever it is made.
-type Place = (usize, NodeId, u32);
+type RequestSite = (usize, NodeId, u32);
 
-impl Chooser {
-    pub(crate) fn new(strategy: Strategy, processes: usize) -> Chooser {
-        Chooser {
+impl Scheduler {
+    pub(crate) fn new(strategy: Strategy, processes: usize) -> Scheduler {
+        Scheduler {
             strategy,
             priorities: vec![0; processes],
-            falls: Vec::new(),
-            drawn: FxHashMap::default(),
-            footprints: Footprints::new(),
-            touched: FxHashMap::default(),
-            done: vec![0; processes],
-            most: vec![1; processes],
+            change_points: Vec::new(),
+            step_priorities: FxHashMap::default(),
+            footprints: FootprintInterner::new(),
+            last_footprints: FxHashMap::default(),
+            steps_taken: vec![0; processes],
+            max_steps: vec![1; processes],
             steps: 0,
         }
     }
 
     /// Whether it wants to know what steps touch.
-    pub(crate) fn tracks(&self) -> bool {
+    pub(crate) fn needs_footprints(&self) -> bool {
         self.strategy == Strategy::Pos
     }
 
     /// Before an execution that will take about `length` steps.
     pub(crate) fn begin(&mut self, rng: &mut impl Rng, length: u64) {
-        for (most, done) in self.most.iter_mut().zip(&mut self.done) {
+        for (most, done) in self.max_steps.iter_mut().zip(&mut self.steps_taken) {
             *most = (*most).max(*done);
             *done = 0;
         }
         self.steps = 0;
-        self.drawn.clear();
-        self.falls.clear();
+        self.step_priorities.clear();
+        self.change_points.clear();
         if let Strategy::Pct { depth } = self.strategy {
             // Priorities below the first 2^32 are for those that fall behind.
             for priority in &mut self.priorities {
                 *priority = 1 << 32 | u64::from(rng.next_u32());
             }
             let points = depth.saturating_sub(1);
-            self.falls
-                .extend((0..points).map(|_| draw(rng, length.max(1) as usize) as u64));
-            self.falls.sort_unstable();
+            self.change_points
+                .extend((0..points).map(|_| random_below(rng, length.max(1) as usize) as u64));
+            self.change_points.sort_unstable();
         }
     }
 
     /// One of the choices that carry work forward.
-    pub(crate) fn choose(&mut self, rng: &mut impl Rng, world: &World, work: &[Choice]) -> Choice {
-        let process = |choice: Choice| world.process_of(choice).unwrap_or(0);
+    pub(crate) fn choose(
+        &mut self,
+        rng: &mut impl Rng,
+        global: &GlobalState,
+        work: &[Choice],
+    ) -> Choice {
+        let process = |choice: Choice| global.process_of(choice).unwrap_or(0);
         let chosen = match self.strategy {
-            Strategy::Uniform => work[draw(rng, work.len())],
+            Strategy::Uniform => work[random_below(rng, work.len())],
             Strategy::Pct { .. } => {
                 let mut best = self.highest(work, process);
-                while self.falls.first().is_some_and(|at| *at <= self.steps) {
-                    let left = self.falls.len() as u64;
-                    self.falls.remove(0);
-                    self.priorities[process(best)] = left;
+                while self
+                    .change_points
+                    .first()
+                    .is_some_and(|at| *at <= self.steps)
+                {
+                    let remaining = self.change_points.len() as u64;
+                    self.change_points.remove(0);
+                    self.priorities[process(best)] = remaining;
                     best = self.highest(work, process);
                 }
                 best
@@ -118,22 +127,27 @@ impl Chooser {
             Strategy::Pos => {
                 for choice in work {
                     let priority = || rng.next_u64();
-                    self.drawn.entry((*choice).into()).or_insert_with(priority);
+                    self.step_priorities
+                        .entry((*choice).into())
+                        .or_insert_with(priority);
                 }
-                let priority = |choice: &&Choice| self.drawn[&Packed::from(**choice)];
+                let priority =
+                    |choice: &&Choice| self.step_priorities[&PackedChoice::from(**choice)];
                 *work.iter().max_by_key(priority).expect("there is work")
             }
             Strategy::Urw => {
-                let left = |choice: &Choice| {
+                let remaining = |choice: &Choice| {
                     let process = process(*choice);
-                    self.most[process].saturating_sub(self.done[process]).max(1)
+                    self.max_steps[process]
+                        .saturating_sub(self.steps_taken[process])
+                        .max(1)
                 };
-                let sum: u64 = work.iter().map(left).sum();
-                let mut at = draw(rng, sum as usize) as u64;
+                let sum: u64 = work.iter().map(remaining).sum();
+                let mut at = random_below(rng, sum as usize) as u64;
                 let mut found = work[0];
                 for choice in work {
                     found = *choice;
-                    match at.checked_sub(left(choice)) {
+                    match at.checked_sub(remaining(choice)) {
                         Some(rest) => at = rest,
                         None => break,
                     }
@@ -142,7 +156,7 @@ impl Chooser {
             }
         };
         self.steps += 1;
-        self.done[process(chosen)] += 1;
+        self.steps_taken[process(chosen)] += 1;
         chosen
     }
 
@@ -157,66 +171,71 @@ impl Chooser {
     }
 
     /// Which request a choice is about.
-    pub(crate) fn place(world: &World, choice: Choice) -> Option<Place> {
+    pub(crate) fn request_site(global: &GlobalState, choice: Choice) -> Option<RequestSite> {
         let Choice::Step(ProcessId(process), request) = choice else {
             return None;
         };
         let process = usize::from(process);
-        let node = world.processes[process].node;
-        Some((world.actors[process].trie, node, request.0))
+        let node = global.processes[process].node;
+        Some((global.actors[process].trie, node, request.0))
     }
 
     /// After the step at `place`: steps that depend on it draw again.
-    pub(crate) fn took(&mut self, world: &mut World, choice: Choice, place: Option<Place>) {
-        let touches = self.footprints.number(&world.take_footprint());
-        if let Some(place) = place {
-            self.touched.insert(place, touches);
+    pub(crate) fn record_step(
+        &mut self,
+        global: &mut GlobalState,
+        choice: Choice,
+        site: Option<RequestSite>,
+    ) {
+        let footprint = self.footprints.intern(&global.take_footprint());
+        if let Some(site) = site {
+            self.last_footprints.insert(site, footprint);
         }
-        self.drawn.remove(&choice.into());
-        let (touched, footprints) = (&self.touched, &mut self.footprints);
-        self.drawn.retain(|other, _| {
+        self.step_priorities.remove(&choice.into());
+        let (last_footprints, footprints) = (&self.last_footprints, &mut self.footprints);
+        self.step_priorities.retain(|other, _| {
             // What was never seen, and what is no statement, may touch anything.
-            let place = Chooser::place(world, (*other).into());
-            let guess = place.and_then(|place| touched.get(&place));
-            guess.is_some_and(|guess| !footprints.conflict(*guess, touches))
+            let site = Scheduler::request_site(global, (*other).into());
+            let guess = site.and_then(|site| last_footprints.get(&site));
+            guess.is_some_and(|guess| !footprints.conflict(*guess, footprint))
         });
     }
 }
 
 /// How often each state was met: from that, what share of a further execution would be new.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Seen {
+pub(crate) struct Coverage {
     /// States met once, and twice.
     pub(crate) once: u64,
     pub(crate) twice: u64,
     /// Distinct states, and how many were met in all.
     pub(crate) distinct: u64,
-    pub(crate) met: u64,
+    pub(crate) visits: u64,
     /// There was no room for more states, so those that are rare are missing from the counts.
     pub(crate) is_full: bool,
 }
 
-impl Seen {
+impl Coverage {
     /// The probability that the next state is a new one (Good and Turing).
     pub(crate) fn unseen_mass(&self) -> f64 {
-        match self.met {
+        match self.visits {
             0 => 1.0,
-            met => self.once as f64 / met as f64,
+            visits => self.once as f64 / visits as f64,
         }
     }
 
     /// A lower bound for the number of states (Chao's first estimator).
-    pub(crate) fn at_least(&self) -> f64 {
+    pub(crate) fn chao1(&self) -> f64 {
         let once = self.once as f64;
         self.distinct as f64 + once * (once - 1.0).max(0.0) / (2.0 * (self.twice as f64 + 1.0))
     }
 }
 
-impl std::fmt::Display for Seen {
+impl std::fmt::Display for Coverage {
     /// Always both estimates: a small unseen mass goes together with most states unseen if those are
     /// rare, as those behind a late fault are.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (distinct, at_least) = (self.distinct, self.at_least());
+        let (distinct, at_least) = (self.distinct, self.chao1());
         if self.is_full {
             return write!(
                 f,
@@ -247,18 +266,21 @@ mod tests {
 
     /// Counts of an example that is worked by hand.
     #[test]
-    fn estimates_of_what_is_unseen() {
-        let seen = Seen {
+    fn coverage_estimates() {
+        let coverage = Coverage {
             once: 10,
             twice: 4,
             distinct: 30,
-            met: 100,
+            visits: 100,
             is_full: false,
         };
-        assert!((seen.unseen_mass() - 0.1).abs() < 1e-12);
-        assert!((seen.at_least() - 39.0).abs() < 1e-12);
-        assert!((Seen::default().unseen_mass() - 1.0).abs() < 1e-12);
-        let all = Seen { once: 0, ..seen };
+        assert!((coverage.unseen_mass() - 0.1).abs() < 1e-12);
+        assert!((coverage.chao1() - 39.0).abs() < 1e-12);
+        assert!((Coverage::default().unseen_mass() - 1.0).abs() < 1e-12);
+        let all = Coverage {
+            once: 0,
+            ..coverage
+        };
         assert_eq!(
             all.to_string(),
             "30 distinct states; at least 30 exist (Chao1), and each was met more than once (Good-Turing); \

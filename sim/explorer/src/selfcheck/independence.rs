@@ -12,8 +12,8 @@ use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashSet;
 
 use crate::state::choices::is_work;
-use crate::state::global::{Flaw, World};
-use crate::state::trie::describe_ask;
+use crate::state::global::{GlobalState, PathAbort};
+use crate::state::trie::describe_request;
 use rowlock_engine::database::Footprint;
 use rowlock_engine::world::Digest;
 
@@ -25,40 +25,44 @@ pub struct Dependence {
     /// The two steps.
     pub steps: [String; 2],
     /// What shows it: the object that differs, or that one of them touches only behind the other.
-    pub what: String,
+    pub reason: String,
 }
 
 impl fmt::Display for Dependence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [first, second] = &self.steps;
-        writeln!(f, "`{first}` and `{second}` do not commute: {}", self.what)?;
+        writeln!(
+            f,
+            "`{first}` and `{second}` do not commute: {}",
+            self.reason
+        )?;
         write!(f, "after\n  {}", self.path.join("\n  "))
     }
 }
 
 /// A step by itself.
-struct Alone {
+struct SingleStep {
     choice: Choice,
     footprint: Footprint,
     /// The steps that are possible behind it and were not before.
-    opens: Vec<Choice>,
+    enables: Vec<Choice>,
 }
 
 /// What two steps came to.
-struct Outcome {
+struct PairOutcome {
     fingerprint: u128,
     /// What the second one touched.
     footprint: Footprint,
     /// The steps that are possible then.
-    possible: Vec<Choice>,
+    enabled: Vec<Choice>,
 }
 
 /// Everything that a fingerprint is made of.
 pub(crate) type Parts = Vec<(u128, String)>;
 
 /// Looks at pairs of steps in one state after the other.
-pub(crate) struct Commuting<'a> {
-    pub(crate) world: &'a mut World,
+pub(crate) struct IndependenceChecker<'a> {
+    pub(crate) global: &'a mut GlobalState,
     /// States after which it is enough.
     pub(crate) states_max: usize,
     /// Both orders must lead to one state, and touch the same.
@@ -66,52 +70,53 @@ pub(crate) struct Commuting<'a> {
     pub(crate) visited: FxHashSet<u128>,
 }
 
-impl Commuting<'_> {
+impl IndependenceChecker<'_> {
     /// The first two steps that do not commute and should, in the states that follow from the present one.
-    pub(crate) fn run(mut self) -> Result<Option<Dependence>, Flaw> {
-        let tracking = std::mem::replace(&mut self.world.tracking, true);
+    pub(crate) fn run(mut self) -> Result<Option<Dependence>, PathAbort> {
+        let tracking = std::mem::replace(&mut self.global.tracks_footprints, true);
         let found = loop {
-            let rules = self.world.db.rules_version();
-            let mark = self.world.mark();
+            let rules = self.global.db.rules_version();
+            let mark = self.global.mark();
             let found = self.visit();
-            self.world.undo_to(mark);
-            if self.world.db.rules_version() == rules {
+            self.global.undo_to(mark);
+            if self.global.db.rules_version() == rules {
                 break found;
             }
             // What was seen until then follows other rules.
             self.visited.clear();
         };
-        self.world.tracking = tracking;
+        self.global.tracks_footprints = tracking;
         found
     }
 
-    fn visit(&mut self) -> Result<Option<Dependence>, Flaw> {
-        if self.visited.len() >= self.states_max || !self.visited.insert(self.world.fingerprint()) {
+    fn visit(&mut self) -> Result<Option<Dependence>, PathAbort> {
+        if self.visited.len() >= self.states_max || !self.visited.insert(self.global.fingerprint())
+        {
             return Ok(None);
         }
         let mut choices = Vec::new();
-        self.world.choices(&mut choices);
+        self.global.choices(&mut choices);
         let mut alone = Vec::new();
         for choice in &choices {
-            let (choice, mark) = (*choice, self.world.mark());
+            let (choice, mark) = (*choice, self.global.mark());
             if let Some(footprint) = self.apply(choice)? {
                 // Moving the clock depends on everything.
                 if !matches!(choice, Choice::Advance(_)) {
-                    let mut opens = self.work();
-                    opens.retain(|next| !choices.contains(next));
-                    alone.push(Alone {
+                    let mut enables = self.enabled_work();
+                    enables.retain(|next| !choices.contains(next));
+                    alone.push(SingleStep {
                         choice,
                         footprint,
-                        opens,
+                        enables,
                     });
                 }
                 if let Some(mut found) = self.visit()? {
-                    self.world.undo_to(mark);
-                    found.path.insert(0, self.world.describe_fully(choice));
+                    self.global.undo_to(mark);
+                    found.path.insert(0, self.global.describe_with_sql(choice));
                     return Ok(Some(found));
                 }
             }
-            self.world.undo_to(mark);
+            self.global.undo_to(mark);
         }
         for (at, a) in alone.iter().enumerate() {
             for b in &alone[at + 1..] {
@@ -120,8 +125,9 @@ impl Commuting<'_> {
                 {
                     return Ok(Some(Dependence {
                         path: Vec::new(),
-                        steps: [a.choice, b.choice].map(|choice| self.world.describe_fully(choice)),
-                        what,
+                        steps: [a.choice, b.choice]
+                            .map(|choice| self.global.describe_with_sql(choice)),
+                        reason: what,
                     }));
                 }
             }
@@ -130,50 +136,55 @@ impl Commuting<'_> {
     }
 
     /// The steps that are possible now.
-    fn work(&mut self) -> Vec<Choice> {
-        let mut possible = Vec::new();
-        self.world.choices(&mut possible);
-        possible.retain(|choice| is_work(*choice));
-        possible
+    fn enabled_work(&mut self) -> Vec<Choice> {
+        let mut enabled = Vec::new();
+        self.global.choices(&mut enabled);
+        enabled.retain(|choice| is_work(*choice));
+        enabled
     }
 
     /// Carries out a choice: what it touches; `None` if it violates a property.
-    fn apply(&mut self, choice: Choice) -> Result<Option<Footprint>, Flaw> {
-        let applied = self.world.apply(choice);
-        let footprint = self.world.take_footprint();
+    fn apply(&mut self, choice: Choice) -> Result<Option<Footprint>, PathAbort> {
+        let applied = self.global.apply(choice);
+        let footprint = self.global.take_footprint();
         match applied {
             Ok(()) => Ok(Some(footprint)),
-            Err(Flaw::Violation { .. }) => Ok(None),
-            Err(flaw) => Err(flaw),
+            Err(PathAbort::Violation { .. }) => Ok(None),
+            Err(abort) => Err(abort),
         }
     }
 
     /// Why two steps do not commute, if they do not.
-    fn compare(&mut self, a: &Alone, b: &Alone) -> Result<Option<String>, Flaw> {
+    fn compare(&mut self, a: &SingleStep, b: &SingleStep) -> Result<Option<String>, PathAbort> {
         let (first, second) = (a.choice, b.choice);
-        let ab = self.both(first, second, |this, footprint| this.outcome(footprint))?;
-        let ba = self.both(second, first, |this, footprint| this.outcome(footprint))?;
+        let ab =
+            self.with_pair_applied(first, second, |this, footprint| this.outcome(footprint))?;
+        let ba =
+            self.with_pair_applied(second, first, |this, footprint| this.outcome(footprint))?;
         let (ab, ba) = match (ab, ba) {
             (Ok(ab), Ok(ba)) => (ab, ba),
             (Err(why), _) | (_, Err(why)) => return Ok(Some(why)),
         };
         if self.compares_states && ab.fingerprint != ba.fingerprint {
-            let ab = self.both(first, second, |this, _| this.world.parts())?;
-            let ba = self.both(second, first, |this, _| this.world.parts())?;
+            let ab = self.with_pair_applied(first, second, |this, _| this.global.parts())?;
+            let ba = self.with_pair_applied(second, first, |this, _| this.global.parts())?;
             let (ab, ba) = (ab.unwrap_or_default(), ba.unwrap_or_default());
-            let (one, other) = (only(&ab, &ba), only(&ba, &ab));
-            return Ok(Some(format!("they leave {}", difference(&one, &other))));
+            let (one, other) = (missing_parts(&ab, &ba), missing_parts(&ba, &ab));
+            return Ok(Some(format!(
+                "they leave {}",
+                format_difference(&one, &other)
+            )));
         }
-        for (alone, behind) in [(b, &ab), (a, &ba)] {
-            let step = self.world.describe(alone.choice);
-            let grown = grown(&alone.footprint, &behind.footprint);
+        for (alone, after) in [(b, &ab), (a, &ba)] {
+            let step = self.global.describe(alone.choice);
+            let grown = extra_access(&alone.footprint, &after.footprint);
             if let Some(name) = grown.filter(|_| self.compares_states) {
-                let object = self.world.db.object_kind(name);
+                let object = self.global.db.object_kind(name);
                 return Ok(Some(format!("behind the other, {step} touches {object}")));
             }
-            let mut opens = alone.opens.iter();
-            if let Some(next) = opens.find(|next| !behind.possible.contains(next)) {
-                let next = self.world.describe(*next);
+            let mut enables = alone.enables.iter();
+            if let Some(next) = enables.find(|next| !after.enabled.contains(next)) {
+                let next = self.global.describe(*next);
                 return Ok(Some(format!(
                     "behind the other, {step} does not make possible: {next}"
                 )));
@@ -182,65 +193,63 @@ impl Commuting<'_> {
         Ok(None)
     }
 
-    fn outcome(&mut self, footprint: Footprint) -> Outcome {
-        Outcome {
-            fingerprint: self.world.fingerprint(),
+    fn outcome(&mut self, footprint: Footprint) -> PairOutcome {
+        PairOutcome {
+            fingerprint: self.global.fingerprint(),
             footprint,
-            possible: self.work(),
+            enabled: self.enabled_work(),
         }
     }
 
     /// What `look` finds behind two steps; the world is then as before. `Err`: the second one is not
     /// possible, or violates something.
-    fn both<R>(
+    fn with_pair_applied<R>(
         &mut self,
         first: Choice,
         second: Choice,
-        look: impl FnOnce(&mut Self, Footprint) -> R,
-    ) -> Result<Result<R, String>, Flaw> {
-        let mark = self.world.mark();
+        inspect: impl FnOnce(&mut Self, Footprint) -> R,
+    ) -> Result<Result<R, String>, PathAbort> {
+        let mark = self.global.mark();
         self.apply(first)?;
-        let mut possible = Vec::new();
-        self.world.choices(&mut possible);
-        let seen = match possible.contains(&second) {
+        let mut enabled = Vec::new();
+        self.global.choices(&mut enabled);
+        let seen = match enabled.contains(&second) {
             false => Err("is not possible"),
             true => match self.apply(second)? {
                 None => Err("violates a property"),
-                Some(footprint) => Ok(look(self, footprint)),
+                Some(footprint) => Ok(inspect(self, footprint)),
             },
         };
-        self.world.undo_to(mark);
-        Ok(
-            seen.map_err(|what| {
-                format!("behind the other, {} {what}", self.world.describe(second))
-            }),
-        )
+        self.global.undo_to(mark);
+        Ok(seen
+            .map_err(|what| format!("behind the other, {} {what}", self.global.describe(second))))
     }
 }
 
-impl World {
+impl GlobalState {
     /// A choice with the text that it sends or goes on with.
-    pub(crate) fn describe_fully(&self, choice: Choice) -> String {
-        let asked = match choice {
+    pub(crate) fn describe_with_sql(&self, choice: Choice) -> String {
+        let pending = match choice {
             Choice::Step(process, request) => Some((usize::from(process.0), request.0)),
             Choice::Resume(session) => {
-                let line = &self.lines[usize::from(session.0)];
-                line.running
+                let line = &self.connections[usize::from(session.0)];
+                line.in_flight
                     .map(|request| (usize::from(line.process), request))
             }
             _ => None,
         };
-        let asked = asked.and_then(|(process, request)| {
+        let pending = pending.and_then(|(process, request)| {
             let node = self.node(process);
-            node.find(request).map(|(at, _)| describe_ask(node.ask(at)))
+            node.find(request)
+                .map(|(at, _)| describe_request(node.host_request(at)))
         });
         let choice = self.describe(choice);
-        asked.map_or_else(|| choice.clone(), |asked| format!("{choice}: {asked}"))
+        pending.map_or_else(|| choice.clone(), |pending| format!("{choice}: {pending}"))
     }
 
     /// Everything that the fingerprint is made of: the digest of each part, and the part for a person.
     pub(crate) fn parts(&self) -> Parts {
-        let mut parts = self.db.parts();
+        let mut parts = self.db.fingerprint_parts();
         let mut add = |part: String| {
             let mut digest = Digest::new(0);
             digest.write(part.as_bytes());
@@ -249,7 +258,7 @@ impl World {
         for (at, process) in self.processes.iter().enumerate() {
             add(format!("process {at}: {process:?}"));
         }
-        for (at, line) in self.lines.iter().enumerate() {
+        for (at, line) in self.connections.iter().enumerate() {
             add(format!("session {at}: {line:?}"));
         }
         add(format!(
@@ -261,23 +270,23 @@ impl World {
 }
 
 /// An object that a step touches, or writes, behind another one and not by itself.
-fn grown(alone: &Footprint, behind: &Footprint) -> Option<u64> {
+fn extra_access(alone: &Footprint, after: &Footprint) -> Option<u64> {
     let wrote = |name: &&u64| alone.writes.binary_search(name).is_ok();
     let read = |name: &&u64| alone.reads.binary_search(name).is_ok();
-    let writes = behind.writes.iter().find(|name| !wrote(name));
-    let reads = behind.reads.iter().find(|name| !wrote(name) && !read(name));
+    let writes = after.writes.iter().find(|name| !wrote(name));
+    let reads = after.reads.iter().find(|name| !wrote(name) && !read(name));
     writes.or(reads).copied()
 }
 
 /// What is in one state and not in the other.
-pub(crate) fn only(here: &Parts, there: &Parts) -> Vec<String> {
+pub(crate) fn missing_parts(here: &Parts, there: &Parts) -> Vec<String> {
     let missing = |part: &&(u128, String)| !there.iter().any(|other| other.0 == part.0);
     let parts = here.iter().filter(missing);
     parts.map(|(_, text)| text.clone()).collect()
 }
 
 /// Two descriptions from the place on where they differ.
-pub(crate) fn difference(one: &[String], other: &[String]) -> String {
+pub(crate) fn format_difference(one: &[String], other: &[String]) -> String {
     let (one, other) = (one.join("; "), other.join("; "));
     let same = one.bytes().zip(other.bytes()).take_while(|(a, b)| a == b);
     let from = same.count().saturating_sub(150);

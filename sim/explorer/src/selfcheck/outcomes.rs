@@ -8,15 +8,15 @@ use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
 
 use crate::error::ExploreError;
-use crate::property::check::{Checks, End};
+use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::reduction::symmetry::Symmetry;
-use crate::state::global::{Flaw, World};
+use crate::state::global::{GlobalState, PathAbort};
 use crate::state::hash::mix;
-use rowlock_engine::database::Matters;
+use rowlock_engine::database::Abstraction;
 
 /// What all interleavings together come to.
 #[derive(Clone, Debug, Default)]
-pub struct Survey {
+pub struct OutcomeSet {
     /// Distinct states; of an enumeration, the number of runs.
     pub states: u64,
     /// Steps taken.
@@ -31,9 +31,9 @@ pub struct Survey {
     pub violated: BTreeMap<String, Vec<String>>,
 }
 
-impl Survey {
+impl OutcomeSet {
     /// What this survey has found and `other` has not, with a schedule that leads there.
-    pub fn missing_in(&self, other: &Survey) -> Option<String> {
+    pub fn missing_in(&self, other: &OutcomeSet) -> Option<String> {
         let violation = self
             .violated
             .iter()
@@ -49,11 +49,11 @@ impl Survey {
     }
 }
 
-impl World {
+impl GlobalState {
     /// What a state in which nothing is left to do comes to. Histories are left out: their numbers
     /// depend on the order of the search.
     pub(crate) fn outcome_hash(&mut self) -> u128 {
-        let server = self.as_seen(|db| db.fingerprint());
+        let server = self.with_abstraction(|db| db.fingerprint());
         let mut sum = mix(1, server as u64, (server >> 64) as u64);
         for (at, process) in self.processes.iter().enumerate() {
             sum = sum.wrapping_add(mix(2, at as u64, process.phase as u64));
@@ -66,22 +66,22 @@ impl World {
 
     /// What `look` sees of the server if the order of rows and the time do not count as long as nobody has
     /// seen them.
-    pub(crate) fn as_seen<R>(&mut self, look: impl FnOnce(&mut BoxedEngine) -> R) -> R {
-        let (order, clock) = (self.db.row_order(), self.db.clock());
-        if order == Matters::Watched {
-            self.db.set_row_order(Matters::IfSeen);
+    pub(crate) fn with_abstraction<R>(&mut self, inspect: impl FnOnce(&mut BoxedEngine) -> R) -> R {
+        let (order, clock) = (self.db.row_order(), self.db.clock_abstraction());
+        if order == Abstraction::ExactTracked {
+            self.db.set_row_order(Abstraction::UntilObserved);
         }
-        if clock == Matters::Watched {
-            self.db.set_clock(Matters::IfSeen);
+        if clock == Abstraction::ExactTracked {
+            self.db.set_clock_abstraction(Abstraction::UntilObserved);
         }
-        let seen = look(&mut self.db);
+        let result = inspect(&mut self.db);
         self.db.set_row_order(order);
-        self.db.set_clock(clock);
-        seen
+        self.db.set_clock_abstraction(clock);
+        result
     }
 
     /// A schedule for a person.
-    pub(crate) fn in_words(&self, path: &[Choice]) -> Vec<String> {
+    pub(crate) fn describe_path(&self, path: &[Choice]) -> Vec<String> {
         path.iter().map(|choice| self.describe(*choice)).collect()
     }
 }
@@ -89,17 +89,17 @@ impl World {
 /// What runs come to, by the state in which they end: runs that know no other state end in the same few again and
 /// again, and leaving out the order of rows takes each time a look at everything.
 #[derive(Debug, Default)]
-pub(crate) struct Outcomes {
+pub(crate) struct OutcomeHasher {
     /// By fingerprint and version of the rules.
-    known: FxHashMap<(u128, u64), (u128, u128)>,
+    cache: FxHashMap<(u128, u64), (u128, u128)>,
 }
 
-impl Outcomes {
+impl OutcomeHasher {
     /// Hashes of the present end as in [`Survey::terminal`] and [`Survey::exact`].
-    pub(crate) fn of(&mut self, world: &mut World) -> (u128, u128) {
-        let state = (world.fingerprint(), world.db.rules_version());
-        let known = self.known.entry(state);
-        *known.or_insert_with(|| (Symmetry::outcome(world), world.outcome_hash()))
+    pub(crate) fn hashes(&mut self, global: &mut GlobalState) -> (u128, u128) {
+        let state = (global.fingerprint(), global.db.rules_version());
+        let known = self.cache.entry(state);
+        *known.or_insert_with(|| (Symmetry::canonical_outcome(global), global.outcome_hash()))
     }
 }
 
@@ -109,70 +109,70 @@ const DEPTH_MAX: usize = 100;
 /// Runs every interleaving from beginning to end, without remembering any state: slow, and an
 /// independent judge of the search.
 pub(crate) struct Enumeration<'a> {
-    pub(crate) world: &'a mut World,
-    pub(crate) checks: &'a mut Checks,
+    pub(crate) global: &'a mut GlobalState,
+    pub(crate) checks: &'a mut PropertyChecker,
     /// Steps after which it gives up.
     pub(crate) transitions_max: u64,
-    pub(crate) survey: Survey,
-    pub(crate) outcomes: Outcomes,
+    pub(crate) outcomes: OutcomeSet,
+    pub(crate) hasher: OutcomeHasher,
     pub(crate) path: Vec<Choice>,
 }
 
 impl Enumeration<'_> {
     /// All runs from the present state; `None` if there are too many.
-    pub(crate) fn run(mut self) -> Result<Option<Survey>, ExploreError> {
+    pub(crate) fn run(mut self) -> Result<Option<OutcomeSet>, ExploreError> {
         let found = loop {
-            let rules = self.world.db.rules_version();
-            let mark = self.world.mark();
-            let found = match self.steps_from_here(0, &mut FxHashMap::default()) {
-                Ok(Some(_)) => self.runs_from_here(None),
+            let rules = self.global.db.rules_version();
+            let mark = self.global.mark();
+            let found = match self.count_transitions(0, &mut FxHashMap::default()) {
+                Ok(Some(_)) => self.run_executions(None),
                 Ok(None) => Ok(false),
-                Err(flaw) => Err(flaw),
+                Err(abort) => Err(abort),
             };
-            if self.world.db.rules_version() == rules {
+            if self.global.db.rules_version() == rules {
                 break found;
             }
             // What was found until then follows other rules.
-            self.world.undo_to(mark);
-            self.survey = Survey::default();
+            self.global.undo_to(mark);
+            self.outcomes = OutcomeSet::default();
             self.path.clear();
         };
         match found {
-            Ok(true) => Ok(Some(self.survey)),
+            Ok(true) => Ok(Some(self.outcomes)),
             Ok(false) => Ok(None),
-            Err(Flaw::Error(error)) => Err(error),
-            Err(Flaw::Unsupported(what)) => Err(ExploreError::Unsupported(what)),
-            Err(Flaw::Violation { .. }) => unreachable!("violations are noted"),
+            Err(PathAbort::Error(error)) => Err(error),
+            Err(PathAbort::Unsupported(what)) => Err(ExploreError::Unsupported(what)),
+            Err(PathAbort::Violation { .. }) => unreachable!("violations are noted"),
         }
     }
 
     /// How many steps all runs from the present state take together; `None` if there are too many, so that none
     /// need be run. Of each state that is `known` it is asked once; `None` while it is on the path.
-    fn steps_from_here(
+    fn count_transitions(
         &mut self,
         depth: usize,
         known: &mut FxHashMap<u128, Option<u64>>,
-    ) -> Result<Option<u64>, Flaw> {
+    ) -> Result<Option<u64>, PathAbort> {
         if depth > DEPTH_MAX {
             return Ok(None);
         }
-        let state = self.world.fingerprint();
+        let state = self.global.fingerprint();
         if let Some(steps) = known.insert(state, None) {
             known.insert(state, steps);
             return Ok(steps);
         }
         let mut choices = Vec::new();
-        self.world.choices(&mut choices);
+        self.global.choices(&mut choices);
         let mut sum = choices.len() as u64;
         for choice in choices {
-            let mark = self.world.mark();
-            let behind = match self.world.apply(choice) {
-                Ok(()) => self.steps_from_here(depth + 1, known)?,
-                Err(Flaw::Violation { .. }) => Some(0),
-                Err(flaw) => return Err(flaw),
+            let mark = self.global.mark();
+            let subtree = match self.global.apply(choice) {
+                Ok(()) => self.count_transitions(depth + 1, known)?,
+                Err(PathAbort::Violation { .. }) => Some(0),
+                Err(abort) => return Err(abort),
             };
-            self.world.undo_to(mark);
-            sum += behind.unwrap_or(u64::MAX / 2);
+            self.global.undo_to(mark);
+            sum += subtree.unwrap_or(u64::MAX / 2);
             if sum > self.transitions_max {
                 return Ok(None);
             }
@@ -181,31 +181,35 @@ impl Enumeration<'_> {
         Ok(Some(sum))
     }
 
-    fn runs_from_here(&mut self, committed: Option<u64>) -> Result<bool, Flaw> {
+    fn run_executions(&mut self, committed: Option<u64>) -> Result<bool, PathAbort> {
         let mut choices = Vec::new();
         // A state in which a property is violated is one like others.
-        self.noted(|this| this.checks.state_behind(this.world, committed))?;
-        let work = self.world.choices(&mut choices);
-        if !work && !World::may_advance(&choices) {
-            self.survey.states += 1;
-            let (hash, exact) = self.outcomes.of(self.world);
-            self.survey.exact.insert(exact);
-            let (world, path) = (&*self.world, &self.path);
-            let known = self.survey.terminal.entry(hash);
-            known.or_insert_with(|| world.in_words(path));
-            self.noted(|this| this.checks.end(this.world).map(|_: End| ()))?;
+        self.record_violation(|this| this.checks.check_after_step(this.global, committed))?;
+        let work = self.global.choices(&mut choices);
+        if !work && !GlobalState::may_advance(&choices) {
+            self.outcomes.states += 1;
+            let (hash, exact) = self.hasher.hashes(self.global);
+            self.outcomes.exact.insert(exact);
+            let (global, path) = (&*self.global, &self.path);
+            let known = self.outcomes.terminal.entry(hash);
+            known.or_insert_with(|| global.describe_path(path));
+            self.record_violation(|this| {
+                this.checks
+                    .check_terminal(this.global)
+                    .map(|_: TerminalKind| ())
+            })?;
         }
         for choice in choices {
-            self.survey.transitions += 1;
-            if self.survey.transitions > self.transitions_max || self.path.len() > DEPTH_MAX {
+            self.outcomes.transitions += 1;
+            if self.outcomes.transitions > self.transitions_max || self.path.len() > DEPTH_MAX {
                 return Ok(false);
             }
-            let mark = self.world.mark();
-            let committed = self.world.db.committed_version();
+            let mark = self.global.mark();
+            let committed = self.global.db.committed_version();
             self.path.push(choice);
-            let goes_on = self.noted(|this| this.world.apply(choice))?;
-            let complete = !goes_on || self.runs_from_here(Some(committed))?;
-            self.world.undo_to(mark);
+            let continues = self.record_violation(|this| this.global.apply(choice))?;
+            let complete = !continues || self.run_executions(Some(committed))?;
+            self.global.undo_to(mark);
             self.path.pop();
             if !complete {
                 return Ok(false);
@@ -215,16 +219,19 @@ impl Enumeration<'_> {
     }
 
     /// Whether nothing is violated; other flaws are errors.
-    fn noted(&mut self, step: impl FnOnce(&mut Self) -> Result<(), Flaw>) -> Result<bool, Flaw> {
+    fn record_violation(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<(), PathAbort>,
+    ) -> Result<bool, PathAbort> {
         match step(self) {
             Ok(()) => Ok(true),
-            Err(Flaw::Violation { property, .. }) => {
-                let (world, path) = (&*self.world, &self.path);
-                let known = self.survey.violated.entry(property);
-                known.or_insert_with(|| world.in_words(path));
+            Err(PathAbort::Violation { property, .. }) => {
+                let (global, path) = (&*self.global, &self.path);
+                let known = self.outcomes.violated.entry(property);
+                known.or_insert_with(|| global.describe_path(path));
                 Ok(false)
             }
-            Err(flaw) => Err(flaw),
+            Err(abort) => Err(abort),
         }
     }
 }

@@ -5,83 +5,84 @@ use rowlock_model::schedule::{Choice, Loss, ProcessId, SessionId};
 use rowlock_model::verdict::Unsupported;
 
 use super::global::{
-    Budget, Client, Flaw, Line, Phase, Process, World, broken, open_session, terminated,
+    Budget, ClientState, Connection, GlobalState, PathAbort, Phase, ProcessState,
+    connection_lost_error, open_session, terminated_error,
 };
 use super::trie::{Action, NodeId};
 use crate::error::ExploreError;
-use crate::reduction::footprints::{Fault, Own};
-use crate::runtime::{Event, Given};
-use rowlock_engine::database::{Answer, Footprint, Internal, Progress, Request, Submitted};
-use rowlock_engine::trace::{Detail, Tracer};
+use crate::reduction::footprints::{ExplorerObject, Fault};
+use crate::runtime::{HostResponse, ProcessInput};
+use rowlock_engine::database::{Footprint, Progress, Request, Response, ServerEvent, SubmitResult};
+use rowlock_engine::trace::{TraceLevel, Tracer};
 
-impl World {
+impl GlobalState {
     /// Carries out a choice that [`choices`](World::choices) listed.
     #[inline]
-    pub(crate) fn apply(&mut self, choice: Choice) -> Result<(), Flaw> {
-        self.happened.answer = None;
-        self.happened.process = self.process_of(choice).map(|p| p as u8);
-        self.happened.session = None;
-        self.happened.request = None;
-        self.happened.waits = false;
-        self.happened.pauses = false;
-        self.happened.finished = false;
-        self.happened.entered.clear();
-        let is_followed = self.tracking
+    pub(crate) fn apply(&mut self, choice: Choice) -> Result<(), PathAbort> {
+        self.effects.response = None;
+        self.effects.process = self.process_of(choice).map(|p| p as u8);
+        self.effects.session = None;
+        self.effects.request = None;
+        self.effects.waits = false;
+        self.effects.pauses = false;
+        self.effects.finished = false;
+        self.effects.entered.clear();
+        let is_tracked = self.tracks_footprints
             || !self.contention.found
-            || self.is_audited()
+            || self.is_tracing()
             || !self.monitors.is_empty();
-        match is_followed {
-            true => self.carry_out_followed(choice),
-            false => self.carry_out(choice),
+        match is_tracked {
+            true => self.apply_tracked(choice),
+            false => self.dispatch(choice),
         }
     }
 
     /// Whether somebody keeps the statements of a run, or the rows that they read and write.
     #[inline]
-    pub(crate) fn is_audited(&self) -> bool {
-        self.detail != Detail::Nothing
+    pub(crate) fn is_tracing(&self) -> bool {
+        self.trace_detail != TraceLevel::Off
     }
 
     /// Carries out a choice of which somebody wants to know more than the state behind it.
     #[inline(never)]
-    fn carry_out_followed(&mut self, choice: Choice) -> Result<(), Flaw> {
-        let records = self.tracking || !self.contention.found;
+    fn apply_tracked(&mut self, choice: Choice) -> Result<(), PathAbort> {
+        let records = self.tracks_footprints || !self.contention.found;
         if records {
             self.db.begin_footprint();
             self.touched.clear();
         }
         let before_micros = self.db.now_micros();
-        let result = self.carry_out_watched(choice);
+        let result = self.apply_monitored(choice);
         // A server's time may pass by itself while a statement runs: sleeps that begin count from it.
         if self.db.now_micros() != before_micros {
-            self.touch(Own::Time);
+            self.touch(ExplorerObject::Time);
         }
-        if records && !self.tracking {
+        if records && !self.tracks_footprints {
             self.db.end_footprint();
         }
         result
     }
 
-    fn carry_out_watched(&mut self, choice: Choice) -> Result<(), Flaw> {
-        if self.is_audited()
+    fn apply_monitored(&mut self, choice: Choice) -> Result<(), PathAbort> {
+        if self.is_tracing()
             && let Some(tracer) = self.db.tracer()
         {
-            tracer.begin(self.detail);
+            tracer.begin(self.trace_detail);
         }
-        let carried = self.carry_out(choice);
+        let applied = self.dispatch(choice);
         let mut traced = Ok(());
-        if self.is_audited() {
+        if self.is_tracing() {
             self.traces = self.db.tracer().map(Tracer::end).unwrap_or_default();
             traced = self.extend_logs().and(self.extend_history());
         }
         if !self.contention.found {
-            self.meet();
+            self.detect_contention();
         }
         // What a process says of itself comes before what is said about it.
-        carried?;
+        applied?;
         traced?;
         if !self.monitors.is_empty() {
-            self.watch(choice)?;
+            self.notify_monitors(choice)?;
         }
         Ok(())
     }
@@ -97,8 +98,8 @@ impl World {
     pub(crate) fn take_footprint_into(&mut self, footprint: &mut Footprint) {
         self.db.footprint_into(footprint);
         self.db.end_footprint();
-        if let Some(process) = self.happened.process {
-            self.touch(Own::Process(usize::from(process)));
+        if let Some(process) = self.effects.process {
+            self.touch(ExplorerObject::Process(usize::from(process)));
         }
         footprint.writes.extend_from_slice(&self.touched);
         footprint.writes.sort_unstable();
@@ -106,66 +107,74 @@ impl World {
     }
 
     /// Notes that the present choice depends on an object of the explorer and changes it.
-    pub(crate) fn touch(&mut self, object: Own) {
-        if self.tracking {
-            self.touched.push(object.name());
+    pub(crate) fn touch(&mut self, object: ExplorerObject) {
+        if self.tracks_footprints {
+            self.touched.push(object.id());
         }
     }
 
     #[inline(always)]
-    fn carry_out(&mut self, choice: Choice) -> Result<(), Flaw> {
+    fn dispatch(&mut self, choice: Choice) -> Result<(), PathAbort> {
         match choice {
             Choice::Step(ProcessId(p), request) => self.step(usize::from(p), request.0),
-            Choice::Resume(s) => self.internal(s, Internal::Resume),
-            Choice::Continue(s) => self.internal(s, Internal::Continue),
-            Choice::Route(s, backend) => self.internal(s, |s| Internal::Route(s, backend)),
-            Choice::Deadlock(s) => self.internal(s, Internal::Deadlock),
-            Choice::Expire(s) => self.internal(s, Internal::Expire),
+            Choice::Resume(s) => self.apply_server_event(s, ServerEvent::Resume),
+            Choice::Continue(s) => self.apply_server_event(s, ServerEvent::Continue),
+            Choice::Route(s, backend) => {
+                self.apply_server_event(s, |s| ServerEvent::Route(s, backend))
+            }
+            Choice::Deadlock(s) => self.apply_server_event(s, ServerEvent::Deadlock),
+            Choice::Expire(s) => self.apply_server_event(s, ServerEvent::Expire),
             Choice::Crash(ProcessId(p)) => self.crash(usize::from(p)),
             Choice::Notice(s) => {
-                self.happened.session = Some(s.0);
+                self.effects.session = Some(s.0);
                 let server = self.server_id(usize::from(s.0));
                 self.db.terminate(server);
                 Ok(())
             }
             Choice::Kill(s) => self.kill(usize::from(s.0)),
-            Choice::Lose(ProcessId(p), request, loss) => self.lose(usize::from(p), request.0, loss),
-            Choice::Late(s) => self.late(usize::from(s.0)),
+            Choice::Lose(ProcessId(p), request, loss) => {
+                self.lose_connection(usize::from(p), request.0, loss)
+            }
+            Choice::Late(s) => self.deliver_late_request(usize::from(s.0)),
             Choice::Advance(by) => {
-                self.spend(None, |budget| &mut budget.clock);
+                self.spend_budget(None, |budget| &mut budget.clock);
                 let now = self.db.now_micros();
                 self.db.set_now_micros(now + by);
                 Ok(())
             }
             Choice::Cancel(ProcessId(p), request) => {
-                self.spend(Some(Fault::Cancel), |budget| &mut budget.cancels);
+                self.spend_budget(Some(Fault::Cancel), |budget| &mut budget.cancels);
                 let process = usize::from(p);
-                self.note_request(process, request.0);
-                self.deliver(process, Event::Cancel(request.0))
+                self.record_request(process, request.0);
+                self.deliver(process, ProcessInput::Cancel(request.0))
             }
         }
     }
 
     #[inline]
-    fn spend(&mut self, fault: Option<Fault>, of: impl FnOnce(&mut Budget) -> &mut u32) {
+    fn spend_budget(
+        &mut self,
+        fault: Option<Fault>,
+        counter: impl FnOnce(&mut Budget) -> &mut u32,
+    ) {
         // The clock is no object: moving it conflicts with everything.
         if let Some(fault) = fault {
-            self.touch(Own::Budget(fault));
+            self.touch(ExplorerObject::Budget(fault));
         }
         let mut budget = self.budget;
-        *of(&mut budget) -= 1;
+        *counter(&mut budget) -= 1;
         self.set_budget(budget);
     }
 
     /// Remembers which request the choice is about.
-    fn note_request(&mut self, process: usize, request: u32) {
+    fn record_request(&mut self, process: usize, request: u32) {
         let found = self.node(process).find(request).map(|(at, _)| at);
-        self.happened.request = found.map(|at| (self.processes[process].node, at));
+        self.effects.request = found.map(|at| (self.processes[process].node, at));
     }
 
     /// Sees whom the process that acts meets in the server.
-    fn meet(&mut self) {
-        let Some(process) = self.happened.process else {
+    fn detect_contention(&mut self) {
+        let Some(process) = self.effects.process else {
             return;
         };
         let Footprint { reads, writes } = self.db.footprint();
@@ -179,99 +188,122 @@ impl World {
     }
 
     #[inline(never)]
-    fn step(&mut self, process: usize, request: u32) -> Result<(), Flaw> {
+    fn step(&mut self, process: usize, request: u32) -> Result<(), PathAbort> {
         let node = self.processes[process].node;
         let trie = &self.tries[self.actors[process].trie];
         let (at, pending) = trie
             .node(node)
             .find(request)
             .expect("a choice names a pending request");
-        self.happened.request = Some((node, at));
+        self.effects.request = Some((node, at));
         match &pending.action {
             Action::Run(local, sent) => {
-                let line = self.line(process, *local);
-                self.happened.session = Some(line as u8);
+                let conn = self.find_connection(process, *local);
+                self.effects.session = Some(conn as u8);
                 // What was sent before its session was closed still arrives.
-                let client = self.lines[line].client;
-                if client == Client::Lost || (client == Client::Away && !pending.orphan) {
-                    let error = self.refusal(process, request, broken());
-                    return self.answer(process, request, line, error);
+                let client = self.connections[conn].client;
+                if client == ClientState::Lost || (client == ClientState::Closed && !pending.orphan)
+                {
+                    let error = self.error_response(process, request, connection_lost_error());
+                    return self.respond(process, request, conn, error);
                 }
-                let submitted = match self.is_audited() {
-                    true => Submitted::Other(self.submit(line, &sent.clone())),
+                let submitted = match self.is_tracing() {
+                    true => SubmitResult::Other(self.submit(conn, &sent.clone())),
                     false => {
                         self.statements += 1;
-                        self.db.submit_numbered(self.server_id(line), sent)
+                        self.db.submit_interned(self.server_id(conn), sent)
                     }
                 };
                 match submitted {
-                    Submitted::Known(number) => self.answer_known(process, request, line, number),
-                    Submitted::Other(progress) => self.go_on(process, request, line, progress),
+                    SubmitResult::Interned(number) => {
+                        self.respond_memoized(process, request, conn, number)
+                    }
+                    SubmitResult::Other(progress) => {
+                        self.handle_progress(process, request, conn, progress)
+                    }
                 }
             }
             Action::Connect => self.connect(process, request),
-            Action::Sleep(_) => self.deliver(process, Event::Reply(request, Given::Slept)),
+            Action::Sleep(_) => self.deliver(
+                process,
+                ProcessInput::Response(request, HostResponse::Slept),
+            ),
         }
     }
 
     #[cold]
-    fn connect(&mut self, process: usize, request: u32) -> Result<(), Flaw> {
+    fn connect(&mut self, process: usize, request: u32) -> Result<(), PathAbort> {
         let local = self.node(process).sessions;
-        if self.lines.len() >= 200 {
-            return Err(Flaw::Error(ExploreError::TooMany(format!(
+        if self.connections.len() >= 200 {
+            return Err(PathAbort::Error(ExploreError::TooMany(format!(
                 "process `{}` opens more and more sessions; bound its rounds",
                 self.actors[process].name
             ))));
         }
         let id = open_session(&mut self.db, &self.actors[process], local)?;
-        debug_assert_eq!(self.line_of(id), self.lines.len());
-        self.happened.session = Some(self.lines.len() as u8);
-        self.add_line(Line::open(process, local));
-        self.deliver(process, Event::Reply(request, Given::Connected(Ok(()))))
+        debug_assert_eq!(self.connection_index(id), self.connections.len());
+        self.effects.session = Some(self.connections.len() as u8);
+        self.add_connection(Connection::open(process, local));
+        self.deliver(
+            process,
+            ProcessInput::Response(request, HostResponse::Connected(Ok(()))),
+        )
     }
 
     /// A request that was sent has got so far.
     #[inline(never)]
-    fn go_on(
+    fn handle_progress(
         &mut self,
         process: usize,
         request: u32,
-        line: usize,
+        conn: usize,
         progress: Progress,
-    ) -> Result<(), Flaw> {
-        let state = self.lines[line];
+    ) -> Result<(), PathAbort> {
+        let state = self.connections[conn];
         match progress {
-            Progress::Done(answer) => self.answer(process, request, line, answer),
-            Progress::Pauses => {
-                self.happened.pauses = true;
+            Progress::Done(response) => self.respond(process, request, conn, response),
+            Progress::Paused => {
+                self.effects.pauses = true;
                 let running = Some(request);
-                self.set_line(line, Line { running, ..state });
+                self.set_connection(
+                    conn,
+                    Connection {
+                        in_flight: running,
+                        ..state
+                    },
+                );
                 Ok(())
             }
-            Progress::Waits => {
+            Progress::Blocked => {
                 self.waits += 1;
                 self.contention.found = true;
-                self.happened.waits = true;
+                self.effects.waits = true;
                 let running = Some(request);
-                self.set_line(line, Line { running, ..state });
+                self.set_connection(
+                    conn,
+                    Connection {
+                        in_flight: running,
+                        ..state
+                    },
+                );
                 Ok(())
             }
         }
     }
 
     /// Gives a request to the server, and tells whoever keeps the statements of a run.
-    fn submit(&mut self, line: usize, request: &Request) -> Progress {
+    fn submit(&mut self, conn: usize, request: &Request) -> Progress {
         self.statements += 1;
         let now_micros = self.db.now_micros();
-        let progress = self.db.submit(self.server_id(line), request);
+        let progress = self.db.submit(self.server_id(conn), request);
         if let Some(serial) = &mut self.serial {
-            serial.sent(line, request, now_micros);
+            serial.record_request(conn, request, now_micros);
         }
-        self.note_progress(line, &progress);
+        self.record_progress(conn, &progress);
         progress
     }
 
-    fn request(&self, process: usize, at: usize) -> Request {
+    fn pending_request(&self, process: usize, at: usize) -> Request {
         match &self.node(process).pending[at].action {
             Action::Run(_, request) => request.clone(),
             Action::Connect | Action::Sleep(_) => unreachable!("only statements are sent"),
@@ -279,7 +311,12 @@ impl World {
     }
 
     /// The answer of the matching kind that carries `error`.
-    fn refusal(&self, process: usize, request: u32, error: rowlock_model::DbError) -> Answer {
+    fn error_response(
+        &self,
+        process: usize,
+        request: u32,
+        error: rowlock_model::DbError,
+    ) -> Response {
         let batch = self
             .node(process)
             .find(request)
@@ -287,78 +324,78 @@ impl World {
                 matches!(pending.action, Action::Run(_, Request::Batch(_)))
             });
         match batch {
-            true => Answer::Batch(Err(error)),
-            false => Answer::Exec(Err(error)),
+            true => Response::Batch(Err(error)),
+            false => Response::Exec(Err(error)),
         }
     }
 
     /// The client of `line` gets an answer to `request` that the server gave by number.
     #[inline(always)]
-    fn answer_known(
+    fn respond_memoized(
         &mut self,
         process: usize,
         request: u32,
-        line: usize,
+        conn: usize,
         number: u32,
-    ) -> Result<(), Flaw> {
-        let state = self.lines[line];
+    ) -> Result<(), PathAbort> {
+        let state = self.connections[conn];
         let node = self.processes[process].node;
         let trie = self.actors[process].trie;
-        let is_plain = state.client == Client::Open
-            && state.running.is_none()
-            && !self.is_watched()
-            && !self.db.is_gone(self.server_id(line));
-        if is_plain && let Some(next) = self.tries[trie].after_known(node, request, number) {
+        let is_plain = state.client == ClientState::Open
+            && state.in_flight.is_none()
+            && !self.is_observed()
+            && !self.db.is_terminated(self.server_id(conn));
+        if is_plain && let Some(next) = self.tries[trie].memoized_child(node, request, number) {
             return self.enter(process, next);
         }
-        self.answer_spelled_out(process, request, line, number, is_plain)
+        self.respond_materialized(process, request, conn, number, is_plain)
     }
 
     /// The same by the answer itself. If nothing else happens (`is_plain`), its number will do next time.
     #[inline(never)]
-    fn answer_spelled_out(
+    fn respond_materialized(
         &mut self,
         process: usize,
         request: u32,
-        line: usize,
+        conn: usize,
         number: u32,
         is_plain: bool,
-    ) -> Result<(), Flaw> {
+    ) -> Result<(), PathAbort> {
         let node = self.processes[process].node;
         let trie = self.actors[process].trie;
-        let answer = self.db.known_answer(number);
-        let heard = self.tries[trie].node(node).find(request);
-        let heard = heard.is_some_and(|(_, pending)| !pending.orphan);
-        let event = (is_plain && heard).then(|| {
-            let given = match answer.clone() {
-                Answer::Exec(result) => Given::Exec(result),
-                Answer::Batch(result) => Given::Batch(result),
+        let response = self.db.interned_response(number);
+        let is_awaited = self.tries[trie].node(node).find(request);
+        let is_awaited = is_awaited.is_some_and(|(_, pending)| !pending.orphan);
+        let event = (is_plain && is_awaited).then(|| {
+            let host_response = match response.clone() {
+                Response::Exec(result) => HostResponse::Exec(result),
+                Response::Batch(result) => HostResponse::Batch(result),
             };
-            Event::Reply(request, given)
+            ProcessInput::Response(request, host_response)
         });
-        self.answer(process, request, line, answer)?;
+        self.respond(process, request, conn, response)?;
         if let Some(event) = event {
-            self.tries[trie].remember(node, request, number, &event);
+            self.tries[trie].cache_memoized_child(node, request, number, &event);
         }
         Ok(())
     }
 
     /// Whether somebody looks at events.
     #[inline]
-    pub(crate) fn is_watched(&self) -> bool {
+    pub(crate) fn is_observed(&self) -> bool {
         self.recording || !self.monitors.is_empty()
     }
 
     /// The client of `line` gets the answer to `request`.
     #[inline(never)]
-    fn answer(
+    fn respond(
         &mut self,
         process: usize,
         request: u32,
-        line: usize,
-        answer: Answer,
-    ) -> Result<(), Flaw> {
-        if let Some(error) = answer.error() {
+        conn: usize,
+        response: Response,
+    ) -> Result<(), PathAbort> {
+        if let Some(error) = response.error() {
             self.contention.found |= matches!(
                 error.class,
                 ErrorClass::Serialization
@@ -367,32 +404,32 @@ impl World {
                     | ErrorClass::Unique
             );
             // It names the sessions of the cycle.
-            self.tells_apart |= error.class == ErrorClass::Deadlock;
+            self.identity_observed |= error.class == ErrorClass::Deadlock;
             if error.class == ErrorClass::Unsupported {
-                return Err(Flaw::Unsupported(
+                return Err(PathAbort::Unsupported(
                     self.describe_unsupported(process, request, error),
                 ));
             }
         }
-        let mut state = self.lines[line];
-        state.running = None;
-        if state.client == Client::Open && self.db.is_gone(self.server_id(line)) {
-            state.client = Client::Lost;
+        let mut state = self.connections[conn];
+        state.in_flight = None;
+        if state.client == ClientState::Open && self.db.is_terminated(self.server_id(conn)) {
+            state.client = ClientState::Lost;
         }
-        self.set_line(line, state);
+        self.set_connection(conn, state);
         if self.recording || !self.monitors.is_empty() {
-            self.happened.answer = Some(answer.clone());
+            self.effects.response = Some(response.clone());
         }
         let orphan = self
             .node(process)
             .find(request)
             .is_none_or(|(_, pending)| pending.orphan);
-        let given = match answer {
-            _ if orphan => Given::Forgotten,
-            Answer::Exec(result) => Given::Exec(result),
-            Answer::Batch(result) => Given::Batch(result),
+        let host_response = match response {
+            _ if orphan => HostResponse::Discarded,
+            Response::Exec(result) => HostResponse::Exec(result),
+            Response::Batch(result) => HostResponse::Batch(result),
         };
-        self.deliver(process, Event::Reply(request, given))
+        self.deliver(process, ProcessInput::Response(request, host_response))
     }
 
     fn describe_unsupported(
@@ -402,10 +439,11 @@ impl World {
         error: &rowlock_model::DbError,
     ) -> Unsupported {
         let node = self.node(process);
-        let sql = match node.find(request).map(|(at, _)| node.ask(at)) {
-            Some(crate::runtime::Ask::Exec(_, sql, _) | crate::runtime::Ask::Batch(_, sql)) => {
-                Some(sql.clone())
-            }
+        let sql = match node.find(request).map(|(at, _)| node.host_request(at)) {
+            Some(
+                crate::runtime::HostRequest::Exec(_, sql, _)
+                | crate::runtime::HostRequest::Batch(_, sql),
+            ) => Some(sql.clone()),
             _ => None,
         };
         Unsupported {
@@ -417,41 +455,43 @@ impl World {
 
     /// Something that the server does by itself in a session.
     #[inline(never)]
-    fn internal(
+    fn apply_server_event(
         &mut self,
         session: SessionId,
-        event: impl FnOnce(SessionId) -> Internal,
-    ) -> Result<(), Flaw> {
-        let line = usize::from(session.0);
-        self.happened.session = Some(session.0);
-        let server = self.server_id(line);
-        let process = usize::from(self.lines[line].process);
-        let running = self.lines[line].running;
+        event: impl FnOnce(SessionId) -> ServerEvent,
+    ) -> Result<(), PathAbort> {
+        let conn = usize::from(session.0);
+        self.effects.session = Some(session.0);
+        let server = self.server_id(conn);
+        let process = usize::from(self.connections[conn].process);
+        let running = self.connections[conn].in_flight;
         if let Some(request) = running {
-            self.note_request(process, request);
+            self.record_request(process, request);
         }
         let event = event(server);
-        let progress = self.db.internal(event);
-        self.note_progress(line, &progress);
+        let progress = self.db.apply_event(event);
+        self.record_progress(conn, &progress);
         match progress {
-            Progress::Pauses => {
-                self.happened.pauses = true;
+            Progress::Paused => {
+                self.effects.pauses = true;
                 Ok(())
             }
-            Progress::Waits => {
+            Progress::Blocked => {
                 // A resumed session that waits again has contended before.
                 self.contention.found = true;
-                self.happened.waits = true;
+                self.effects.waits = true;
                 Ok(())
             }
-            Progress::Done(answer) => match running {
-                Some(request) if self.is_heard(line) => self.answer(process, request, line, answer),
+            Progress::Done(response) => match running {
+                Some(request) if self.has_client(conn) => {
+                    self.respond(process, request, conn, response)
+                }
                 _ => {
-                    let state = self.lines[line];
-                    self.set_line(
-                        line,
-                        Line {
-                            running: None,
+                    let state = self.connections[conn];
+                    self.set_connection(
+                        conn,
+                        Connection {
+                            in_flight: None,
                             ..state
                         },
                     );
@@ -462,44 +502,48 @@ impl World {
     }
 
     /// Whether somebody is there to take an answer of this session.
-    fn is_heard(&self, line: usize) -> bool {
-        let Line {
+    fn has_client(&self, conn: usize) -> bool {
+        let Connection {
             process, client, ..
-        } = self.lines[line];
+        } = self.connections[conn];
         let process = usize::from(process);
         let running = self.processes[process].phase == Phase::Running;
         // A closed session whose last statement is still under way belongs to its process.
-        running && (client == Client::Open || (client == Client::Away && self.has_request(line)))
+        running
+            && (client == ClientState::Open
+                || (client == ClientState::Closed && self.has_request(conn)))
     }
 
-    fn has_request(&self, line: usize) -> bool {
-        let Line {
-            process, running, ..
-        } = self.lines[line];
+    fn has_request(&self, conn: usize) -> bool {
+        let Connection {
+            process,
+            in_flight: running,
+            ..
+        } = self.connections[conn];
         running.is_some_and(|request| self.node(usize::from(process)).find(request).is_some())
     }
 
     #[inline(never)]
-    fn crash(&mut self, process: usize) -> Result<(), Flaw> {
-        self.spend(Some(Fault::Crash), |budget| &mut budget.crashes);
+    fn crash(&mut self, process: usize) -> Result<(), PathAbort> {
+        self.spend_budget(Some(Fault::Crash), |budget| &mut budget.crashes);
         self.end_process(process, Phase::Crashed);
-        for line in self.lines_around(process) {
-            let state = self.lines[line];
-            if usize::from(state.process) != process || state.client == Client::Away {
+        for conn in self.connection_range(process) {
+            let state = self.connections[conn];
+            if usize::from(state.process) != process || state.client == ClientState::Closed {
                 continue;
             }
-            let client = Client::Away;
+            let client = ClientState::Closed;
             let running = None;
-            self.set_line(
-                line,
-                Line {
+            self.set_connection(
+                conn,
+                Connection {
                     client,
-                    running,
+                    in_flight: running,
                     ..state
                 },
             );
-            let server = self.server_id(line);
-            if self.rules.prompt_notice && !self.db.is_gone(server) {
+            let server = self.server_id(conn);
+            if self.rules.detect_crashes_immediately && !self.db.is_terminated(server) {
                 self.db.terminate(server);
             }
         }
@@ -511,10 +555,10 @@ impl World {
         let node = NodeId::NONE;
         self.set_process(
             process,
-            Process {
+            ProcessState {
                 node,
                 phase,
-                only: None,
+                sole_request: None,
                 ..old
             },
         );
@@ -530,90 +574,98 @@ impl World {
     }
 
     #[inline(never)]
-    fn kill(&mut self, line: usize) -> Result<(), Flaw> {
-        self.spend(Some(Fault::Kill), |budget| &mut budget.kills);
-        self.happened.session = Some(line as u8);
-        let server = self.server_id(line);
+    fn kill(&mut self, conn: usize) -> Result<(), PathAbort> {
+        self.spend_budget(Some(Fault::Kill), |budget| &mut budget.kills);
+        self.effects.session = Some(conn as u8);
+        let server = self.server_id(conn);
         self.db.terminate(server);
-        let Line {
-            process, running, ..
-        } = self.lines[line];
+        let Connection {
+            process,
+            in_flight: running,
+            ..
+        } = self.connections[conn];
         let process = usize::from(process);
         match running {
             // The client hears of it at once if it waits for an answer, else when it asks next.
             Some(request) => {
-                self.note_request(process, request);
-                let error = self.refusal(process, request, terminated());
-                self.answer(process, request, line, error)
+                self.record_request(process, request);
+                let error = self.error_response(process, request, terminated_error());
+                self.respond(process, request, conn, error)
             }
             None => Ok(()),
         }
     }
 
     #[inline(never)]
-    fn lose(&mut self, process: usize, request: u32, loss: Loss) -> Result<(), Flaw> {
-        self.spend(Some(Fault::Loss), |budget| &mut budget.losses);
-        self.note_request(process, request);
+    fn lose_connection(
+        &mut self,
+        process: usize,
+        request: u32,
+        loss: Loss,
+    ) -> Result<(), PathAbort> {
+        self.spend_budget(Some(Fault::Loss), |budget| &mut budget.losses);
+        self.record_request(process, request);
         let Some((at, pending)) = self.node(process).find(request) else {
             unreachable!("a choice names a pending request");
         };
         let Action::Run(local, _) = pending.action else {
             unreachable!("only statements are lost");
         };
-        let line = self.line(process, local);
-        self.happened.session = Some(line as u8);
-        let mut state = self.lines[line];
-        state.client = Client::Lost;
+        let conn = self.find_connection(process, local);
+        self.effects.session = Some(conn as u8);
+        let mut state = self.connections[conn];
+        state.client = ClientState::Lost;
         match loss {
             Loss::NotArrived => {}
             Loss::ReplyLost => {
-                if let Progress::Done(answer) = self.submit(line, &self.request(process, at))
-                    && let Some(error) = answer.error()
+                if let Progress::Done(response) =
+                    self.submit(conn, &self.pending_request(process, at))
+                    && let Some(error) = response.error()
                     && error.class == ErrorClass::Unsupported
                 {
-                    return Err(Flaw::Unsupported(
+                    return Err(PathAbort::Unsupported(
                         self.describe_unsupported(process, request, error),
                     ));
                 }
             }
             Loss::StillRunning => {
-                let request = self.request(process, at);
-                state.late = Some(self.number_late(request));
+                let request = self.pending_request(process, at);
+                state.late = Some(self.intern_late_request(request));
             }
         }
-        self.set_line(line, state);
-        let error = self.refusal(process, request, broken());
-        self.answer(process, request, line, error)
+        self.set_connection(conn, state);
+        let error = self.error_response(process, request, connection_lost_error());
+        self.respond(process, request, conn, error)
     }
 
     /// Numbers a request that comes late; the same request has the same number.
-    fn number_late(&mut self, request: Request) -> u32 {
-        let known = self.late.iter().position(|late| *late == request);
+    fn intern_late_request(&mut self, request: Request) -> u32 {
+        let known = self.late_requests.iter().position(|late| *late == request);
         known.unwrap_or_else(|| {
-            self.late.push(request);
-            self.late.len() - 1
+            self.late_requests.push(request);
+            self.late_requests.len() - 1
         }) as u32
     }
 
     #[inline(never)]
-    fn late(&mut self, line: usize) -> Result<(), Flaw> {
-        self.happened.session = Some(line as u8);
-        let state = self.lines[line];
+    fn deliver_late_request(&mut self, conn: usize) -> Result<(), PathAbort> {
+        self.effects.session = Some(conn as u8);
+        let state = self.connections[conn];
         let number = state.late.expect("a choice names a late statement");
-        self.set_line(
-            line,
-            Line {
+        self.set_connection(
+            conn,
+            Connection {
                 late: None,
                 ..state
             },
         );
-        let request = self.late[number as usize].clone();
-        match self.submit(line, &request) {
-            Progress::Waits => self.happened.waits = true,
-            Progress::Pauses => self.happened.pauses = true,
-            Progress::Done(answer) => {
+        let request = self.late_requests[number as usize].clone();
+        match self.submit(conn, &request) {
+            Progress::Blocked => self.effects.waits = true,
+            Progress::Paused => self.effects.pauses = true,
+            Progress::Done(response) => {
                 if self.recording || !self.monitors.is_empty() {
-                    self.happened.answer = Some(answer);
+                    self.effects.response = Some(response);
                 }
             }
         }

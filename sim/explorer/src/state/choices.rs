@@ -2,9 +2,9 @@
 
 use rowlock_model::schedule::{Choice, Loss, ProcessId, RequestId, SessionId};
 
-use super::global::{Client, Phase, World};
+use super::global::{ClientState, GlobalState, Phase};
 use super::trie::Action;
-use rowlock_engine::database::Internal;
+use rowlock_engine::database::ServerEvent;
 
 /// How long after a deadline the clock also stops, in microseconds: far enough that `<` and `<=`
 /// agree and that a live server can be shown the same, near enough that nothing else is due.
@@ -33,21 +33,22 @@ pub(crate) fn is_fault(choice: Choice) -> bool {
     )
 }
 
-impl World {
+impl GlobalState {
     /// Appends every choice that the present state allows, in a fixed order. Returns whether one
     /// of them carries work forward.
     pub(crate) fn choices(&mut self, out: &mut Vec<Choice>) -> bool {
         let start = out.len();
-        let is_plain = self.budget.losses == 0 && self.budget.cancels == 0 && self.has_one_each();
+        let is_plain =
+            self.budget.losses == 0 && self.budget.cancels == 0 && self.has_one_session_each();
         let crashes = self.budget.crashes > 0;
         for (process, state) in self.processes.iter().enumerate() {
             if state.phase != Phase::Running {
                 continue;
             }
             let id = ProcessId(process as u8);
-            match state.only {
+            match state.sole_request {
                 Some(request) if is_plain => {
-                    if self.lines[process].running.is_none() {
+                    if self.connections[process].in_flight.is_none() {
                         out.push(Choice::Step(id, RequestId(request)));
                     }
                 }
@@ -57,8 +58,8 @@ impl World {
                 out.push(Choice::Crash(id));
             }
         }
-        self.internal_choices(out);
-        self.line_choices(out);
+        self.server_event_choices(out);
+        self.connection_choices(out);
         let work = out[start..].iter().any(|choice| is_work(*choice));
         if self.budget.clock > 0 {
             self.clock_choices(out);
@@ -74,16 +75,16 @@ impl World {
             let request = RequestId(pending.id);
             match &pending.action {
                 Action::Run(local, _) => {
-                    let at = self.line(process, *local);
-                    let line = &self.lines[at];
-                    if line.running.is_some() {
+                    let at = self.find_connection(process, *local);
+                    let conn = &self.connections[at];
+                    if conn.in_flight.is_some() {
                         // Sent already.
                     } else {
                         out.push(Choice::Step(id, request));
                         let lossy = self.budget.losses > 0
                             && !pending.orphan
-                            && line.client == Client::Open
-                            && !self.db.is_gone(self.server_id(at));
+                            && conn.client == ClientState::Open
+                            && !self.db.is_terminated(self.server_id(at));
                         if lossy {
                             for loss in [Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning] {
                                 out.push(Choice::Lose(id, request, loss));
@@ -93,7 +94,7 @@ impl World {
                 }
                 Action::Connect => out.push(Choice::Step(id, request)),
                 Action::Sleep(_) => {
-                    if self.is_over(process, pending.id) {
+                    if self.has_sleep_elapsed(process, pending.id) {
                         out.push(Choice::Step(id, request));
                     }
                 }
@@ -109,7 +110,7 @@ impl World {
     }
 
     /// Whether a sleep is over.
-    fn is_over(&self, process: usize, request: u32) -> bool {
+    fn has_sleep_elapsed(&self, process: usize, request: u32) -> bool {
         let now = self.db.now_micros();
         self.timers
             .iter()
@@ -117,44 +118,44 @@ impl World {
             .is_none_or(|timer| timer.due <= now)
     }
 
-    fn internal_choices(&mut self, out: &mut Vec<Choice>) {
-        self.internals.clear();
-        self.db.pending(&mut self.internals);
-        let base = self.base;
-        let here = |session: SessionId| SessionId(session.0 - base);
-        out.extend(self.internals.iter().map(|internal| match internal {
-            Internal::Resume(session) => Choice::Resume(here(*session)),
-            Internal::Continue(session) => Choice::Continue(here(*session)),
-            Internal::Route(session, backend) => Choice::Route(here(*session), *backend),
-            Internal::Deadlock(session) => Choice::Deadlock(here(*session)),
-            Internal::Expire(session) => Choice::Expire(here(*session)),
+    fn server_event_choices(&mut self, out: &mut Vec<Choice>) {
+        self.server_events.clear();
+        self.db.pending(&mut self.server_events);
+        let base = self.first_session;
+        let to_local = |session: SessionId| SessionId(session.0 - base);
+        out.extend(self.server_events.iter().map(|internal| match internal {
+            ServerEvent::Resume(session) => Choice::Resume(to_local(*session)),
+            ServerEvent::Continue(session) => Choice::Continue(to_local(*session)),
+            ServerEvent::Route(session, backend) => Choice::Route(to_local(*session), *backend),
+            ServerEvent::Deadlock(session) => Choice::Deadlock(to_local(*session)),
+            ServerEvent::Expire(session) => Choice::Expire(to_local(*session)),
         }));
     }
 
-    fn line_choices(&self, out: &mut Vec<Choice>) {
-        if self.adrift == 0 && self.budget.kills == 0 {
+    fn connection_choices(&self, out: &mut Vec<Choice>) {
+        if self.disconnected == 0 && self.budget.kills == 0 {
             return;
         }
-        for (at, line) in self.lines.iter().enumerate() {
+        for (at, conn) in self.connections.iter().enumerate() {
             let id = SessionId(at as u8);
-            if line.client == Client::Open && self.budget.kills == 0 {
+            if conn.client == ClientState::Open && self.budget.kills == 0 {
                 continue;
             }
             let server = self.server_id(at);
-            if self.db.is_gone(server) {
+            if self.db.is_terminated(server) {
                 continue;
             }
-            if line.late.is_some() {
+            if conn.late.is_some() {
                 out.push(Choice::Late(id));
                 continue;
             }
-            let process = usize::from(line.process);
+            let process = usize::from(conn.process);
             let alive = self.processes[process].phase == Phase::Running;
-            match line.client {
-                Client::Open if alive => out.push(Choice::Kill(id)),
-                Client::Open => {}
+            match conn.client {
+                ClientState::Open if alive => out.push(Choice::Kill(id)),
+                ClientState::Open => {}
                 // A server looks at its client only between two statements.
-                Client::Lost | Client::Away => {
+                ClientState::Lost | ClientState::Closed => {
                     if !self.db.is_busy(server) && !self.has_orphan(process, at) {
                         out.push(Choice::Notice(id));
                     }
@@ -164,11 +165,11 @@ impl World {
     }
 
     /// Whether a statement is still on its way on a session that its process has closed.
-    fn has_orphan(&self, process: usize, line: usize) -> bool {
+    fn has_orphan(&self, process: usize, conn: usize) -> bool {
         self.processes[process].phase == Phase::Running
-            && self.lines[line].client == Client::Away
+            && self.connections[conn].client == ClientState::Closed
             && self.node(process).pending.iter().any(|pending| {
-                matches!(pending.action, Action::Run(local, _) if self.line(process, local) == line)
+                matches!(pending.action, Action::Run(local, _) if self.find_connection(process, local) == conn)
             })
     }
 
@@ -181,7 +182,7 @@ impl World {
             return;
         }
         let now = self.db.now_micros();
-        let mut instants: Vec<i64> = self.timers.iter().map(|timer| timer.due).collect();
+        let mut times: Vec<i64> = self.timers.iter().map(|timer| timer.due).collect();
         let mut deadlines = Vec::new();
         self.db.deadlines(&mut deadlines);
         for deadline in deadlines {
@@ -193,12 +194,12 @@ impl World {
                 .map(|(actor, _)| actor.skew_micros);
             for skew in skews.chain([0]) {
                 let at = deadline - skew;
-                instants.extend([at, at + JUST_AFTER_MICROS]);
+                times.extend([at, at + JUST_AFTER_MICROS]);
             }
         }
-        instants.retain(|instant| *instant > now);
-        instants.sort_unstable();
-        instants.dedup();
-        out.extend(instants.into_iter().map(|at| Choice::Advance(at - now)));
+        times.retain(|time| *time > now);
+        times.sort_unstable();
+        times.dedup();
+        out.extend(times.into_iter().map(|at| Choice::Advance(at - now)));
     }
 }

@@ -12,15 +12,15 @@ use rowlock_model::verdict::{Bounds, Unsupported};
 use rowlock_model::{DbError, ErrorClass, Isolation};
 
 use super::hash::mix;
-use super::trie::{NodeId, Trie, Viewer};
+use super::trie::{NodeId, PollContext, Trie};
 use crate::error::ExploreError;
 use crate::program::ProcessSpec;
 use crate::property::dependency_graph::History;
-use crate::property::monitor::NumberedMonitor;
-use crate::property::serializability::Serial;
-use crate::reduction::footprints::Own;
-use rowlock_engine::database::{Answer, Mark, Memory, Progress, Request};
-use rowlock_engine::trace::{Detail, Trace};
+use crate::property::monitor::DynMonitor;
+use crate::property::serializability::SerializabilityChecker;
+use crate::reduction::footprints::ExplorerObject;
+use rowlock_engine::database::{Mark, MemoMode, Progress, Request, Response};
+use rowlock_engine::trace::{TraceEvent, TraceLevel};
 
 /// How far a process is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,35 +32,35 @@ pub(crate) enum Phase {
 
 /// A process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Process {
+pub(crate) struct ProcessState {
     pub(crate) node: NodeId,
     pub(crate) phase: Phase,
     /// Rounds begun; counted only if they are bounded.
     pub(crate) rounds: u32,
     /// [`Node::only`](super::trie::Node::only) of its history, at hand: every state asks for it.
-    pub(crate) only: Option<u32>,
+    pub(crate) sole_request: Option<u32>,
 }
 
 /// What the client's side of a session knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Client {
+pub(crate) enum ClientState {
     /// Connected, as far as it knows.
     Open,
     /// It was told that the connection is lost.
     Lost,
     /// It closed the connection, or crashed: nobody is there any more.
-    Away,
+    Closed,
 }
 
 /// A session, seen from outside of the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Line {
+pub(crate) struct Connection {
     pub(crate) process: u8,
     /// Its number within the process.
     pub(crate) local: u16,
-    pub(crate) client: Client,
+    pub(crate) client: ClientState,
     /// The request of the process that the server has not answered yet.
-    pub(crate) running: Option<u32>,
+    pub(crate) in_flight: Option<u32>,
     /// A request that the server will get although its client was told of a loss.
     pub(crate) late: Option<u32>,
 }
@@ -87,7 +87,7 @@ pub(crate) struct Budget {
 /// What a process or a session was, with its place and its hash. Nearly every step changes one; in journals of their
 /// own they are written and put back without asking what they are.
 #[derive(Clone, Copy, Debug)]
-struct Was<T> {
+struct UndoEntry<T> {
     at: usize,
     state: T,
     hash: u128,
@@ -95,23 +95,23 @@ struct Was<T> {
 
 /// What else is put back.
 #[derive(Clone, Debug)]
-enum Old {
-    LineAdded,
+enum JournalEntry {
+    ConnectionAdded,
     Timers(Vec<Timer>),
     Monitor(u8, u32),
 }
 
 /// A position in both undo logs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct WorldMark {
+pub(crate) struct GlobalMark {
     db: Mark,
     journal: usize,
     processes: usize,
-    lines: usize,
+    connections: usize,
     /// Kept, so that putting things back computes nothing.
     hash: u128,
     budget: Budget,
-    adrift: usize,
+    disconnected: usize,
     writers: usize,
     serial: usize,
     history: usize,
@@ -119,7 +119,7 @@ pub(crate) struct WorldMark {
 
 /// Why a path ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Flaw {
+pub(crate) enum PathAbort {
     /// A property does not hold.
     Violation { property: String, detail: String },
     /// The simulator does not model what a process asks for.
@@ -128,10 +128,10 @@ pub(crate) enum Flaw {
     Error(ExploreError),
 }
 
-impl Flaw {
+impl PathAbort {
     /// Something is not modelled that is no statement.
-    pub(crate) fn not_modelled(what: String) -> Flaw {
-        Flaw::Unsupported(Unsupported {
+    pub(crate) fn unsupported(what: String) -> PathAbort {
+        PathAbort::Unsupported(Unsupported {
             what,
             sql: None,
             position: None,
@@ -139,37 +139,40 @@ impl Flaw {
     }
 
     /// The query of a property failed.
-    pub(crate) fn of_query(property: &str, error: DbError) -> Flaw {
-        Flaw::of_sql(format!("the query of property `{property}`"), error)
+    pub(crate) fn from_query_error(property: &str, error: DbError) -> PathAbort {
+        PathAbort::from_sql_error(format!("the query of property `{property}`"), error)
     }
 
     /// SQL that belongs to no process failed.
-    pub(crate) fn of_sql(what: String, error: DbError) -> Flaw {
+    pub(crate) fn from_sql_error(what: String, error: DbError) -> PathAbort {
         match error.class {
-            ErrorClass::Unsupported => Flaw::Unsupported(Unsupported {
+            ErrorClass::Unsupported => PathAbort::Unsupported(Unsupported {
                 what: format!("{what}: {}", error.message),
                 sql: None,
                 position: error.position,
             }),
-            _ => Flaw::Error(ExploreError::Sql { what, error }),
+            _ => PathAbort::Error(ExploreError::Sql {
+                context: what,
+                error,
+            }),
         }
     }
 }
 
-impl From<ExploreError> for Flaw {
-    fn from(error: ExploreError) -> Flaw {
-        Flaw::Error(error)
+impl From<ExploreError> for PathAbort {
+    fn from(error: ExploreError) -> PathAbort {
+        PathAbort::Error(error)
     }
 }
 
 /// What the last choice did, for monitors and schedules.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Happened {
+pub(crate) struct StepEffects {
     pub(crate) process: Option<u8>,
     pub(crate) session: Option<u8>,
     /// The node and the place of the request that was carried out or answered.
     pub(crate) request: Option<(NodeId, usize)>,
-    pub(crate) answer: Option<Answer>,
+    pub(crate) response: Option<Response>,
     pub(crate) waits: bool,
     pub(crate) pauses: bool,
     /// Nodes that processes entered.
@@ -194,47 +197,47 @@ pub(crate) struct Actor {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rules {
     /// A crash is noticed by the server at once: one event instead of several.
-    pub(crate) prompt_notice: bool,
+    pub(crate) detect_crashes_immediately: bool,
     /// Rounds of each process; 0 = no bound.
     pub(crate) rounds: u32,
 }
 
 /// The world.
-pub(crate) struct World {
+pub(crate) struct GlobalState {
     pub(crate) db: BoxedEngine,
     pub(crate) actors: Vec<Actor>,
     pub(crate) tries: Vec<Trie>,
-    pub(crate) processes: Vec<Process>,
-    pub(crate) lines: Vec<Line>,
+    pub(crate) processes: Vec<ProcessState>,
+    pub(crate) connections: Vec<Connection>,
     pub(crate) timers: Vec<Timer>,
     pub(crate) budget: Budget,
-    pub(crate) monitors: Vec<Box<dyn NumberedMonitor>>,
+    pub(crate) monitors: Vec<Box<dyn DynMonitor>>,
     pub(crate) monitor_states: Vec<u32>,
     /// Monitors that have said so: what must happen has happened.
     pub(crate) occurred: Vec<bool>,
     pub(crate) rules: Rules,
     /// Number of the server's session that is session 0 here; set-up may have used some.
-    pub(crate) base: u8,
-    pub(crate) late: Vec<Request>,
-    journal: Vec<Old>,
-    old_processes: Vec<Was<Process>>,
-    old_lines: Vec<Was<Line>>,
+    pub(crate) first_session: u8,
+    pub(crate) late_requests: Vec<Request>,
+    journal: Vec<JournalEntry>,
+    old_processes: Vec<UndoEntry<ProcessState>>,
+    old_connections: Vec<UndoEntry<Connection>>,
     hash: u128,
     /// The hash of the state of each process, whoever is in it; times the factor of its place it is
     /// a part of the hash.
     pub(crate) process_hashes: Vec<u128>,
     factors: Vec<u128>,
     /// The part of each session in the hash.
-    line_hashes: Vec<u128>,
+    connection_hashes: Vec<u128>,
     /// Whether the hash follows what processes do. Nobody looks at it where states are not counted.
     pub(crate) is_hashed: bool,
     /// How many sessions have lost their client, or their client them.
-    pub(crate) adrift: usize,
+    pub(crate) disconnected: usize,
     /// A time with its part in the fingerprint.
     now_hash: (i64, u128),
     /// Every process was declared with one session.
-    one_each: bool,
-    pub(crate) happened: Happened,
+    one_session_each: bool,
+    pub(crate) effects: StepEffects,
     /// Whether [`Happened::answer`] is wanted.
     pub(crate) recording: bool,
     /// Statements given to the server so far.
@@ -243,25 +246,25 @@ pub(crate) struct World {
     pub(crate) waits: u64,
     pub(crate) contention: Contention,
     /// Somebody has seen who is who: workers may not be exchanged.
-    pub(crate) tells_apart: bool,
+    pub(crate) identity_observed: bool,
     /// A process has looked at its clock, and the server knows.
-    pub(crate) tells_time: bool,
+    pub(crate) clock_observed: bool,
     /// Whether [`World::take_footprint`] is wanted.
-    pub(crate) tracking: bool,
+    pub(crate) tracks_footprints: bool,
     /// What the server may remember while states are searched.
-    pub(crate) memory: Memory,
+    pub(crate) memo_mode: MemoMode,
     /// Objects of the explorer that the last choice touched.
     pub(crate) touched: Vec<u64>,
-    pub(crate) internals: Vec<rowlock_engine::database::Internal>,
+    pub(crate) server_events: Vec<rowlock_engine::database::ServerEvent>,
     /// What was committed so far, if somebody asks whether it is serializable.
-    pub(crate) serial: Option<Box<Serial>>,
+    pub(crate) serial: Option<Box<SerializabilityChecker>>,
     /// Who read and wrote what, if somebody asks for anomalies.
     pub(crate) history: Option<Box<History>>,
     /// Whether a process that is done must not leave anything behind.
     pub(crate) no_leak: bool,
     /// How much the server is asked to tell of each step, and what it has told of the last one.
-    pub(crate) detail: Detail,
-    pub(crate) traces: Vec<(SessionId, Trace)>,
+    pub(crate) trace_detail: TraceLevel,
+    pub(crate) traces: Vec<(SessionId, TraceEvent)>,
 }
 
 /// Whether processes got in each other's way at all: one waited, was refused, or read or wrote what
@@ -274,7 +277,7 @@ pub(crate) struct Contention {
 }
 
 const PROCESS: u64 = 1;
-const LINE: u64 = 2;
+const CONNECTION: u64 = 2;
 const TIMER: u64 = 3;
 const BUDGET: u64 = 4;
 const MONITOR: u64 = 5;
@@ -282,15 +285,15 @@ const NOW: u64 = 6;
 /// The server's fingerprint is a sum of hashes as the world's is; the factor keeps them apart.
 const SERVER: u128 = 0x9e37_79b9_7f4a_7c15_d6e8_feb8_6659_fd93;
 
-impl World {
+impl GlobalState {
     /// Opens the sessions of all processes in the order of declaration.
     pub(crate) fn new(
         mut db: BoxedEngine,
         specs: &[ProcessSpec],
         bounds: &Bounds,
-        monitors: Vec<Box<dyn NumberedMonitor>>,
-        prompt_notice: bool,
-    ) -> Result<World, Flaw> {
+        monitors: Vec<Box<dyn DynMonitor>>,
+        detect_crashes_immediately: bool,
+    ) -> Result<GlobalState, PathAbort> {
         let mut actors = Vec::new();
         let mut tries = Vec::new();
         for spec in specs {
@@ -314,36 +317,36 @@ impl World {
         }
         let sessions: usize = actors.iter().map(|actor| actor.sessions).sum();
         if actors.len() > 200 || sessions > 200 {
-            return Err(Flaw::Error(ExploreError::TooMany(format!(
+            return Err(PathAbort::Error(ExploreError::TooMany(format!(
                 "{} processes with {sessions} sessions; at most 200 of each",
                 actors.len()
             ))));
         }
-        let mut lines = Vec::new();
+        let mut connections = Vec::new();
         let mut base = None;
         for (process, actor) in actors.iter().enumerate() {
             for local in 0..actor.sessions {
                 let id = open_session(&mut db, actor, local as u16)?;
                 base.get_or_insert(id.0);
-                lines.push(Line::open(process, local as u16));
+                connections.push(Connection::open(process, local as u16));
             }
         }
         let processes = vec![
-            Process {
+            ProcessState {
                 node: NodeId::NONE,
                 phase: Phase::Running,
                 rounds: 0,
-                only: None,
+                sole_request: None,
             };
             actors.len()
         ];
-        let one_each = actors.iter().all(|actor| actor.sessions == 1);
-        let mut world = World {
+        let one_session_each = actors.iter().all(|actor| actor.sessions == 1);
+        let mut global = GlobalState {
             db,
             actors,
             tries,
             processes,
-            lines,
+            connections,
             timers: Vec::new(),
             budget: Budget {
                 crashes: bounds.crashes,
@@ -356,62 +359,62 @@ impl World {
             occurred: vec![false; monitors.len()],
             monitors,
             rules: Rules {
-                prompt_notice,
+                detect_crashes_immediately,
                 rounds: bounds.rounds,
             },
-            base: base.unwrap_or(0),
-            late: Vec::new(),
+            first_session: base.unwrap_or(0),
+            late_requests: Vec::new(),
             journal: Vec::new(),
             old_processes: Vec::new(),
-            old_lines: Vec::new(),
+            old_connections: Vec::new(),
             hash: 0,
             process_hashes: Vec::new(),
             factors: Vec::new(),
-            line_hashes: Vec::new(),
+            connection_hashes: Vec::new(),
             is_hashed: true,
-            adrift: 0,
+            disconnected: 0,
             now_hash: (0, mix(NOW, 0, 0)),
-            one_each,
-            happened: Happened::default(),
+            one_session_each,
+            effects: StepEffects::default(),
             recording: false,
             statements: 0,
             waits: 0,
             contention: Contention::default(),
-            tells_apart: false,
-            tells_time: false,
-            tracking: false,
-            memory: Memory::Off,
+            identity_observed: false,
+            clock_observed: false,
+            tracks_footprints: false,
+            memo_mode: MemoMode::Off,
             touched: Vec::new(),
-            internals: Vec::new(),
+            server_events: Vec::new(),
             serial: None,
             history: None,
             no_leak: false,
-            detail: Detail::Nothing,
+            trace_detail: TraceLevel::Off,
             traces: Vec::new(),
         };
-        world.hash_anew();
-        Ok(world)
+        global.recompute_hash();
+        Ok(global)
     }
 
     /// Starts every process. Done once, before the search.
-    pub(crate) fn start(&mut self) -> Result<(), Flaw> {
+    pub(crate) fn start(&mut self) -> Result<(), PathAbort> {
         for process in 0..self.actors.len() {
-            let viewer = self.viewer(process);
+            let context = self.poll_context(process);
             let db = &mut self.db;
             let trie = &mut self.tries[self.actors[process].trie];
-            let root = trie.root(0, &viewer, &mut |sql| db.prepare(sql))?;
-            self.tells_apart |= trie.node(root).looked_at_name();
-            if trie.node(root).looked_at_clock() && !std::mem::replace(&mut self.tells_time, true) {
-                db.show_clock();
+            let root = trie.root(0, &context, &mut |sql| db.prepare(sql))?;
+            self.identity_observed |= trie.node(root).reads_identity();
+            if trie.node(root).reads_clock() && !std::mem::replace(&mut self.clock_observed, true) {
+                db.mark_clock_observed();
             }
             self.enter(process, root)?;
         }
         Ok(())
     }
 
-    pub(crate) fn viewer(&self, process: usize) -> Viewer {
+    pub(crate) fn poll_context(&self, process: usize) -> PollContext {
         let actor = &self.actors[process];
-        Viewer {
+        PollContext {
             process,
             name: Arc::clone(&actor.name),
             now_micros: self.db.now_micros() + actor.skew_micros,
@@ -420,34 +423,34 @@ impl World {
 
     /// The number of a session in the server.
     #[inline]
-    pub(crate) fn server_id(&self, line: usize) -> SessionId {
-        SessionId(self.base + line as u8)
+    pub(crate) fn server_id(&self, conn: usize) -> SessionId {
+        SessionId(self.first_session + conn as u8)
     }
 
     /// A session of the server as numbered here.
-    pub(crate) fn line_of(&self, session: SessionId) -> usize {
-        usize::from(session.0 - self.base)
+    pub(crate) fn connection_index(&self, session: SessionId) -> usize {
+        usize::from(session.0 - self.first_session)
     }
 
     /// Where the sessions of a process are among those of all; others may lie between them.
     #[inline]
-    pub(crate) fn lines_around(&self, process: usize) -> std::ops::Range<usize> {
-        match self.has_one_each() {
+    pub(crate) fn connection_range(&self, process: usize) -> std::ops::Range<usize> {
+        match self.has_one_session_each() {
             true => process..process + 1,
-            false => 0..self.lines.len(),
+            false => 0..self.connections.len(),
         }
     }
 
     /// The session that a process knows by its local number: the newest one, since a lost session
     /// of the harness is replaced.
     #[inline]
-    pub(crate) fn line(&self, process: usize, local: u16) -> usize {
-        if local == 0 && self.has_one_each() {
+    pub(crate) fn find_connection(&self, process: usize, local: u16) -> usize {
+        if local == 0 && self.has_one_session_each() {
             return process;
         }
-        self.lines
+        self.connections
             .iter()
-            .rposition(|line| usize::from(line.process) == process && line.local == local)
+            .rposition(|conn| usize::from(conn.process) == process && conn.local == local)
             .expect("a process asks only on its own sessions")
     }
 
@@ -465,8 +468,8 @@ impl World {
     }
 
     /// The name of a session: that of its process, with the number if it has several.
-    pub(crate) fn session_name(&self, line: usize) -> Arc<str> {
-        let Line { process, local, .. } = self.lines[line];
+    pub(crate) fn session_name(&self, conn: usize) -> Arc<str> {
+        let Connection { process, local, .. } = self.connections[conn];
         let actor = &self.actors[usize::from(process)];
         match actor.sessions {
             1 if local == 0 => Arc::clone(&actor.name),
@@ -490,23 +493,23 @@ impl World {
             | Choice::Notice(s)
             | Choice::Kill(s)
             | Choice::Late(s) => self
-                .lines
+                .connections
                 .get(usize::from(s.0))
-                .map(|line| usize::from(line.process)),
+                .map(|conn| usize::from(conn.process)),
             Choice::Advance(_) => None,
         }
     }
 
     #[inline]
-    pub(crate) fn mark(&self) -> WorldMark {
-        WorldMark {
+    pub(crate) fn mark(&self) -> GlobalMark {
+        GlobalMark {
             db: self.db.mark(),
             journal: self.journal.len(),
             processes: self.old_processes.len(),
-            lines: self.old_lines.len(),
+            connections: self.old_connections.len(),
             hash: self.hash,
             budget: self.budget,
-            adrift: self.adrift,
+            disconnected: self.disconnected,
             writers: self.contention.writers.len(),
             serial: self.serial.as_ref().map_or(0, |serial| serial.mark()),
             history: self.history.as_ref().map_or(0, |history| history.mark()),
@@ -514,7 +517,7 @@ impl World {
     }
 
     #[inline]
-    pub(crate) fn undo_to(&mut self, mark: WorldMark) {
+    pub(crate) fn undo_to(&mut self, mark: GlobalMark) {
         self.db.undo_to(mark.db);
         self.contention.writers.truncate(mark.writers);
         if let Some(serial) = &mut self.serial {
@@ -525,40 +528,41 @@ impl World {
         }
         self.hash = mark.hash;
         self.budget = mark.budget;
-        self.adrift = mark.adrift;
-        for was in self.old_processes[mark.processes..].iter().rev() {
-            self.processes[was.at] = was.state;
-            self.process_hashes[was.at] = was.hash;
+        self.disconnected = mark.disconnected;
+        for entry in self.old_processes[mark.processes..].iter().rev() {
+            self.processes[entry.at] = entry.state;
+            self.process_hashes[entry.at] = entry.hash;
         }
         self.old_processes.truncate(mark.processes);
         // Before the sessions go that were added.
-        for was in self.old_lines[mark.lines..].iter().rev() {
-            self.lines[was.at] = was.state;
-            self.line_hashes[was.at] = was.hash;
+        for entry in self.old_connections[mark.connections..].iter().rev() {
+            self.connections[entry.at] = entry.state;
+            self.connection_hashes[entry.at] = entry.hash;
         }
-        self.old_lines.truncate(mark.lines);
+        self.old_connections.truncate(mark.connections);
         while self.journal.len() > mark.journal {
             let Some(old) = self.journal.pop() else { break };
             match old {
-                Old::LineAdded => {
-                    self.line_hashes.pop();
-                    self.lines.pop();
+                JournalEntry::ConnectionAdded => {
+                    self.connection_hashes.pop();
+                    self.connections.pop();
                 }
-                Old::Timers(old) => self.timers = old,
-                Old::Monitor(at, old) => self.monitor_states[usize::from(at)] = old,
+                JournalEntry::Timers(old) => self.timers = old,
+                JournalEntry::Monitor(at, old) => self.monitor_states[usize::from(at)] = old,
             }
         }
     }
 
     /// From now on the server may look up what it did before, or not any more. Whoever follows the rows that
     /// statements read and write must see every statement.
-    pub(crate) fn remember(&mut self, memory: Memory) {
-        let memory = if self.is_audited() {
-            Memory::Off
+    pub(crate) fn set_memo_mode(&mut self, mode: MemoMode) {
+        let mode = if self.is_tracing() {
+            MemoMode::Off
         } else {
-            memory
+            mode
         };
-        self.db.remember(memory, self.base + self.lines.len() as u8);
+        self.db
+            .set_memo_mode(mode, self.first_session + self.connections.len() as u8);
     }
 
     /// The fingerprint of the whole world.
@@ -569,9 +573,9 @@ impl World {
             "a fingerprint is asked for that was not kept"
         );
         let now = self.db.now_micros();
-        let shown = self.shown(now);
-        if self.now_hash.0 != shown {
-            self.now_hash = (shown, mix(NOW, shown as u64, 0));
+        let hashed_time = self.hashed_time(now);
+        if self.now_hash.0 != hashed_time {
+            self.now_hash = (hashed_time, mix(NOW, hashed_time as u64, 0));
         }
         let mut sum = self.hash.wrapping_add(self.now_hash.1);
         if let Some(serial) = &self.serial {
@@ -589,8 +593,8 @@ impl World {
 
     /// What time it is, as far as it matters: 0 if nobody has seen it.
     #[inline]
-    fn shown(&self, now_micros: i64) -> i64 {
-        match self.db.hides_clock() {
+    fn hashed_time(&self, now_micros: i64) -> i64 {
+        match self.db.uses_relative_time() {
             true => 0,
             false => now_micros,
         }
@@ -599,18 +603,20 @@ impl World {
     /// Whether every process has the one session that it was declared with: then both have the same
     /// number.
     #[inline]
-    pub(crate) fn has_one_each(&self) -> bool {
-        self.one_each && self.lines.len() == self.actors.len()
+    pub(crate) fn has_one_session_each(&self) -> bool {
+        self.one_session_each && self.connections.len() == self.actors.len()
     }
 
     /// The fingerprint around a server's, with processes and sessions under other numbers.
-    pub(crate) fn fingerprint_numbered(&self, server: u128, process: &[u8], line: &[u8]) -> u128 {
+    pub(crate) fn combine_permuted(&self, server: u128, process: &[u8], conn: &[u8]) -> u128 {
         let now = self.db.now_micros();
-        let shown = self.shown(now);
-        let mut sum = self.hash.wrapping_add(match self.now_hash.0 == shown {
-            true => self.now_hash.1,
-            false => mix(NOW, shown as u64, 0),
-        });
+        let hashed_time = self.hashed_time(now);
+        let mut sum = self
+            .hash
+            .wrapping_add(match self.now_hash.0 == hashed_time {
+                true => self.now_hash.1,
+                false => mix(NOW, hashed_time as u64, 0),
+            });
         for (at, hash) in self.process_hashes.iter().enumerate() {
             let new = usize::from(process[at]);
             if new != at {
@@ -618,26 +624,31 @@ impl World {
                 sum = sum.wrapping_add(hash.wrapping_mul(factor));
             }
         }
-        let moved = |at: usize| usize::from(line[at]) != at;
-        let one_each = self.has_one_each();
-        for (at, state) in self.lines.iter().enumerate().filter(|(at, _)| moved(*at)) {
-            let (owner, new) = (process[usize::from(state.process)], usize::from(line[at]));
-            let renamed = Line {
+        let moved = |at: usize| usize::from(conn[at]) != at;
+        let one_session_each = self.has_one_session_each();
+        for (at, state) in self
+            .connections
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| moved(*at))
+        {
+            let (owner, new) = (process[usize::from(state.process)], usize::from(conn[at]));
+            let renamed = Connection {
                 process: owner,
                 ..*state
             };
-            if one_each {
+            if one_session_each {
                 // Open sessions among themselves may be exchanged: only the others count.
-                let open = |at: usize| Line::open(at, 0);
+                let open = |at: usize| Connection::open(at, 0);
                 if *state != open(at) {
-                    sum = sum.wrapping_sub(self.line_hashes[at]);
+                    sum = sum.wrapping_sub(self.connection_hashes[at]);
                     sum = sum.wrapping_add(open(at).hash(at));
                     sum = sum.wrapping_add(renamed.hash(new));
                     sum = sum.wrapping_sub(open(new).hash(new));
                 }
                 continue;
             }
-            sum = sum.wrapping_sub(self.line_hashes[at]);
+            sum = sum.wrapping_sub(self.connection_hashes[at]);
             sum = sum.wrapping_add(renamed.hash(new));
         }
         for timer in &self.timers {
@@ -648,18 +659,18 @@ impl World {
     }
 
     /// Computes the hash of everything outside of the server.
-    fn hash_anew(&mut self) {
+    fn recompute_hash(&mut self) {
         let mut sum = self.budget.hash();
-        self.process_hashes = self.processes.iter().map(Process::hash).collect();
+        self.process_hashes = self.processes.iter().map(ProcessState::hash).collect();
         // Random ones: no two ways to distribute states over places have the same sum.
-        let places = 0..self.processes.len() as u64;
-        self.factors = places.map(|at| mix(PROCESS, at, 0) | 1).collect();
+        let indexes = 0..self.processes.len() as u64;
+        self.factors = indexes.map(|at| mix(PROCESS, at, 0) | 1).collect();
         for (hash, factor) in self.process_hashes.iter().zip(&self.factors) {
             sum = sum.wrapping_add(hash.wrapping_mul(*factor));
         }
-        let lines = self.lines.iter().enumerate();
-        self.line_hashes = lines.map(|(at, line)| line.hash(at)).collect();
-        for part in &self.line_hashes {
+        let connections = self.connections.iter().enumerate();
+        self.connection_hashes = connections.map(|(at, conn)| conn.hash(at)).collect();
+        for part in &self.connection_hashes {
             sum = sum.wrapping_add(*part);
         }
         for (at, state) in self.monitor_states.iter().enumerate() {
@@ -675,9 +686,9 @@ impl World {
     }
 
     #[inline(always)]
-    pub(crate) fn set_process(&mut self, at: usize, new: Process) {
+    pub(crate) fn set_process(&mut self, at: usize, new: ProcessState) {
         let before = self.process_hashes[at];
-        self.old_processes.push(Was {
+        self.old_processes.push(UndoEntry {
             at,
             state: self.processes[at],
             hash: before,
@@ -692,16 +703,16 @@ impl World {
     }
 
     #[inline(always)]
-    pub(crate) fn set_line(&mut self, at: usize, new: Line) {
-        let (old, before) = (self.lines[at], self.line_hashes[at]);
+    pub(crate) fn set_connection(&mut self, at: usize, new: Connection) {
+        let (old, before) = (self.connections[at], self.connection_hashes[at]);
         if old != new {
             let hash = new.hash(at);
-            self.lines[at] = new;
-            self.line_hashes[at] = hash;
-            self.adrift -= usize::from(old.client != Client::Open);
-            self.adrift += usize::from(new.client != Client::Open);
+            self.connections[at] = new;
+            self.connection_hashes[at] = hash;
+            self.disconnected -= usize::from(old.client != ClientState::Open);
+            self.disconnected += usize::from(new.client != ClientState::Open);
             self.rehash(before, hash);
-            self.old_lines.push(Was {
+            self.old_connections.push(UndoEntry {
                 at,
                 state: old,
                 hash: before,
@@ -709,20 +720,20 @@ impl World {
         }
     }
 
-    pub(crate) fn add_line(&mut self, line: Line) {
-        self.touch(Own::Sessions);
-        self.journal.push(Old::LineAdded);
-        let hash = line.hash(self.lines.len());
+    pub(crate) fn add_connection(&mut self, conn: Connection) {
+        self.touch(ExplorerObject::Sessions);
+        self.journal.push(JournalEntry::ConnectionAdded);
+        let hash = conn.hash(self.connections.len());
         self.hash = self.hash.wrapping_add(hash);
-        self.line_hashes.push(hash);
-        self.lines.push(line);
+        self.connection_hashes.push(hash);
+        self.connections.push(conn);
     }
 
     pub(crate) fn set_timers(&mut self, timers: Vec<Timer>) {
         if timers != self.timers {
-            self.touch(Own::Time);
+            self.touch(ExplorerObject::Time);
             let old = std::mem::replace(&mut self.timers, timers);
-            self.journal.push(Old::Timers(old));
+            self.journal.push(JournalEntry::Timers(old));
         }
     }
 
@@ -735,7 +746,7 @@ impl World {
     pub(crate) fn set_monitor(&mut self, at: usize, new: u32) {
         let old = self.monitor_states[at];
         if old != new {
-            self.journal.push(Old::Monitor(at as u8, old));
+            self.journal.push(JournalEntry::Monitor(at as u8, old));
             self.monitor_states[at] = new;
             let hash = |state: u32| mix(MONITOR, at as u64, u64::from(state));
             self.rehash(hash(old), hash(new));
@@ -746,12 +757,12 @@ impl World {
 impl Timer {
     /// Its hash as that of a process with the number `process`.
     pub(crate) fn hash(&self, process: u8, now_micros: i64) -> u128 {
-        let who = u64::from(process) << 32 | u64::from(self.request);
-        mix(TIMER, who, (self.due - now_micros) as u64)
+        let owner = u64::from(process) << 32 | u64::from(self.request);
+        mix(TIMER, owner, (self.due - now_micros) as u64)
     }
 }
 
-impl Process {
+impl ProcessState {
     #[inline(always)]
     fn hash(&self) -> u128 {
         let state = u64::from(self.node.0) << 8 | self.phase as u64;
@@ -759,13 +770,13 @@ impl Process {
     }
 }
 
-impl Line {
-    pub(crate) fn open(process: usize, local: u16) -> Line {
-        Line {
+impl Connection {
+    pub(crate) fn open(process: usize, local: u16) -> Connection {
+        Connection {
             process: process as u8,
             local,
-            client: Client::Open,
-            running: None,
+            client: ClientState::Open,
+            in_flight: None,
             late: None,
         }
     }
@@ -775,8 +786,8 @@ impl Line {
         let owner = u64::from(self.process) << 16 | u64::from(self.local);
         let client = owner << 8 | self.client as u64;
         let number = |request: Option<u32>| request.map_or(0, |r| u64::from(r) + 1);
-        let requests = number(self.running) << 32 ^ number(self.late);
-        mix(LINE << 32 | at as u64, client, requests)
+        let requests = number(self.in_flight) << 32 ^ number(self.late);
+        mix(CONNECTION << 32 | at as u64, client, requests)
     }
 }
 
@@ -805,7 +816,7 @@ pub(crate) fn open_session(
     db: &mut BoxedEngine,
     actor: &Actor,
     local: u16,
-) -> Result<SessionId, Flaw> {
+) -> Result<SessionId, PathAbort> {
     let session = match local {
         0 => db.connect_client(actor.isolation, &actor.name),
         _ => db.connect_client(actor.isolation, &format!("{}/{}", actor.name, local + 1)),
@@ -815,21 +826,21 @@ pub(crate) fn open_session(
     };
     let what = || format!("the connect script of `{}`", actor.name);
     let error = match db.submit(session, &Request::Batch(Arc::clone(script))) {
-        Progress::Done(Answer::Batch(Ok(batch))) => batch.error,
-        Progress::Done(Answer::Batch(Err(error)) | Answer::Exec(Err(error))) => Some(error),
-        Progress::Done(Answer::Exec(Ok(_))) => None,
-        Progress::Waits | Progress::Pauses => {
+        Progress::Done(Response::Batch(Ok(batch))) => batch.error,
+        Progress::Done(Response::Batch(Err(error)) | Response::Exec(Err(error))) => Some(error),
+        Progress::Done(Response::Exec(Ok(_))) => None,
+        Progress::Blocked | Progress::Paused => {
             Some(DbError::unsupported("a connect script that waits", None))
         }
     };
     match error {
         None => Ok(session),
-        Some(error) => Err(Flaw::of_sql(what(), error)),
+        Some(error) => Err(PathAbort::from_sql_error(what(), error)),
     }
 }
 
 /// What a client is told when it uses a connection that the server ended.
-pub(crate) fn terminated() -> DbError {
+pub(crate) fn terminated_error() -> DbError {
     DbError::postgres(
         "57P01",
         "terminating connection due to administrator command",
@@ -837,6 +848,6 @@ pub(crate) fn terminated() -> DbError {
 }
 
 /// What a client is told when the connection breaks.
-pub(crate) fn broken() -> DbError {
+pub(crate) fn connection_lost_error() -> DbError {
     DbError::connection_lost("the connection is lost")
 }

@@ -10,28 +10,30 @@ use super::choices::is_fault;
 
 /// A choice in one word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Packed(u64);
+pub(crate) struct PackedChoice(u64);
 
-const KINDS: u32 = 60;
-const ACTORS: u32 = 52;
-const LOSSES: u32 = 48;
+const KIND_SHIFT: u32 = 60;
+const ACTOR_SHIFT: u32 = 52;
+const LOSS_SHIFT: u32 = 48;
 
-impl Packed {
+impl PackedChoice {
     /// The word.
-    pub(crate) fn word(self) -> u64 {
+    pub(crate) fn to_bits(self) -> u64 {
         self.0
     }
 
     /// What was packed into a word.
-    pub(crate) fn of_word(word: u64) -> Packed {
-        Packed(word)
+    pub(crate) fn from_bits(word: u64) -> PackedChoice {
+        PackedChoice(word)
     }
 }
 
-impl From<Choice> for Packed {
-    fn from(choice: Choice) -> Packed {
+impl From<Choice> for PackedChoice {
+    fn from(choice: Choice) -> PackedChoice {
         let pack = |kind: u64, actor: u8, loss: u64, rest: u64| {
-            Packed(kind << KINDS | u64::from(actor) << ACTORS | loss << LOSSES | rest)
+            PackedChoice(
+                kind << KIND_SHIFT | u64::from(actor) << ACTOR_SHIFT | loss << LOSS_SHIFT | rest,
+            )
         };
         match choice {
             Choice::Step(p, r) => pack(0, p.0, 0, r.0.into()),
@@ -44,7 +46,9 @@ impl From<Choice> for Packed {
             Choice::Lose(p, r, loss) => pack(7, p.0, loss as u64, r.0.into()),
             Choice::Late(s) => pack(8, s.0, 0, 0),
             // Moves are positive and below 2^60 microseconds (36,000 years).
-            Choice::Advance(by) => Packed(9 << KINDS | by as u64 & ((1 << KINDS) - 1)),
+            Choice::Advance(by) => {
+                PackedChoice(9 << KIND_SHIFT | by as u64 & ((1 << KIND_SHIFT) - 1))
+            }
             Choice::Cancel(p, r) => pack(10, p.0, 0, r.0.into()),
             Choice::Continue(s) => pack(11, s.0, 0, 0),
             Choice::Route(s, backend) => pack(12, s.0, 0, backend.into()),
@@ -52,17 +56,17 @@ impl From<Choice> for Packed {
     }
 }
 
-impl From<Packed> for Choice {
-    fn from(Packed(word): Packed) -> Choice {
-        let actor = (word >> ACTORS) as u8;
+impl From<PackedChoice> for Choice {
+    fn from(PackedChoice(word): PackedChoice) -> Choice {
+        let actor = (word >> ACTOR_SHIFT) as u8;
         let (process, session) = (ProcessId(actor), SessionId(actor));
         let request = RequestId(word as u32);
-        let loss = match word >> LOSSES & 0xf {
+        let loss = match word >> LOSS_SHIFT & 0xf {
             0 => Loss::NotArrived,
             1 => Loss::ReplyLost,
             _ => Loss::StillRunning,
         };
-        match word >> KINDS {
+        match word >> KIND_SHIFT {
             0 => Choice::Step(process, request),
             1 => Choice::Resume(session),
             2 => Choice::Deadlock(session),
@@ -72,7 +76,7 @@ impl From<Packed> for Choice {
             6 => Choice::Kill(session),
             7 => Choice::Lose(process, request, loss),
             8 => Choice::Late(session),
-            9 => Choice::Advance((word & ((1 << KINDS) - 1)) as i64),
+            9 => Choice::Advance((word & ((1 << KIND_SHIFT) - 1)) as i64),
             10 => Choice::Cancel(process, request),
             11 => Choice::Continue(session),
             _ => Choice::Route(session, word as u8),
@@ -82,17 +86,17 @@ impl From<Packed> for Choice {
 
 /// States are numbered in the order in which they were found; 0 is the initial one.
 #[derive(Debug, Default)]
-pub(crate) struct Graph {
+pub(crate) struct StateGraph {
     /// Of each state, where its edges begin and how many there are; states that were not expanded
     /// have none.
     spans: Vec<(u64, u32)>,
     to: Vec<u32>,
-    choices: Vec<Packed>,
+    choices: Vec<PackedChoice>,
 }
 
-impl Graph {
+impl StateGraph {
     /// Sets down edges of a state, in addition to those that it has.
-    pub(crate) fn expand(&mut self, state: u32, edges: &[(u32, Packed)]) {
+    pub(crate) fn add_edges(&mut self, state: u32, edges: &[(u32, PackedChoice)]) {
         let at = state as usize;
         if self.spans.len() <= at {
             self.spans.resize(at + 1, (0, 0));
@@ -127,7 +131,7 @@ impl Graph {
     pub(crate) fn interleavings(&self) -> Option<f64> {
         const OPEN: f64 = -1.0;
         const NEW: f64 = -2.0;
-        let states = self.states();
+        let states = self.state_count();
         let mut paths = vec![NEW; states];
         let mut stack = vec![(0u32, false)];
         while let Some((state, done)) = stack.pop() {
@@ -159,7 +163,7 @@ impl Graph {
         paths.first().copied()
     }
 
-    pub(crate) fn states(&self) -> usize {
+    pub(crate) fn state_count(&self) -> usize {
         let last = self.to.iter().copied().max().unwrap_or(0) as usize;
         self.spans.len().max(last + 1)
     }
@@ -174,13 +178,13 @@ impl Graph {
         process_of: impl Fn(Choice) -> Option<usize>,
         processes: usize,
     ) -> Vec<Choice> {
-        let states = self.states();
+        let states = self.state_count();
         // Who acted last is part of a place, unless that takes too much memory.
         let actors = match states.saturating_mul(processes + 1) {
-            places if places <= PLACES_MAX => processes + 1,
+            nodes if nodes <= NODES_MAX => processes + 1,
             _ => 1,
         };
-        let paths = Paths {
+        let paths = PathSearch {
             graph: self,
             process_of: &process_of,
             actors,
@@ -201,7 +205,7 @@ impl Graph {
 }
 
 /// States times processes that the search for the smallest path may number.
-const PLACES_MAX: usize = 60_000_000;
+const NODES_MAX: usize = 60_000_000;
 
 type Cost = u128;
 
@@ -212,17 +216,17 @@ const CLOCK: u32 = 72;
 const FAULTS: u32 = 96;
 
 /// The search for the smallest path, backwards from the targets.
-struct Paths<'a, F> {
-    graph: &'a Graph,
+struct PathSearch<'a, F> {
+    graph: &'a StateGraph,
     process_of: &'a F,
     /// Number of last actors told apart; the last number stands for nobody.
     actors: usize,
     overtakes: Vec<bool>,
 }
 
-impl<F: Fn(Choice) -> Option<usize>> Paths<'_, F> {
+impl<F: Fn(Choice) -> Option<usize>> PathSearch<'_, F> {
     /// Who is at work after a choice; `None` if the choice leaves that open.
-    fn worker(&self, choice: Choice) -> Option<usize> {
+    fn running_process(&self, choice: Choice) -> Option<usize> {
         match choice {
             Choice::Step(..)
             | Choice::Lose(..)
@@ -239,7 +243,7 @@ impl<F: Fn(Choice) -> Option<usize>> Paths<'_, F> {
 
     fn cost(&self, from: u32, last: usize, choice: Choice) -> Cost {
         let mut cost: Cost = 1 << EVENTS;
-        if let Some(worker) = self.worker(choice)
+        if let Some(worker) = self.running_process(choice)
             && last != worker
             && last != self.actors - 1
         {
@@ -258,33 +262,33 @@ impl<F: Fn(Choice) -> Option<usize>> Paths<'_, F> {
     }
 
     fn smallest(&self, targets: &[u32], states: usize) -> Vec<Choice> {
-        let backward = Backward::of(self.graph, states);
-        let place = |state: u32, last: usize| state as usize * self.actors + last;
-        let nobody = self.actors - 1;
+        let backward = ReverseEdges::new(self.graph, states);
+        let node_index = |state: u32, last: usize| state as usize * self.actors + last;
+        let no_process = self.actors - 1;
         let mut best = vec![Cost::MAX; states * self.actors];
         let mut heap = BinaryHeap::new();
         for target in targets {
             for last in 0..self.actors {
-                best[place(*target, last)] = 0;
+                best[node_index(*target, last)] = 0;
                 heap.push(Reverse((0, *target, last)));
             }
         }
         while let Some(Reverse((cost, state, last))) = heap.pop() {
-            if cost > best[place(state, last)] {
+            if cost > best[node_index(state, last)] {
                 continue;
             }
-            if (state, last) == (0, nobody) {
+            if (state, last) == (0, no_process) {
                 break;
             }
             for (from, choice) in backward.edges(state) {
-                let befores = match self.worker(choice) {
+                let predecessors = match self.running_process(choice) {
                     Some(worker) if worker != last => continue,
                     Some(_) => 0..self.actors,
                     None => last..last + 1,
                 };
-                for before in befores {
+                for before in predecessors {
                     let sum = cost + self.cost(from, before, choice);
-                    let known = &mut best[place(from, before)];
+                    let known = &mut best[node_index(from, before)];
                     if sum < *known {
                         *known = sum;
                         heap.push(Reverse((sum, from, before)));
@@ -293,15 +297,15 @@ impl<F: Fn(Choice) -> Option<usize>> Paths<'_, F> {
             }
         }
         let mut path = Vec::new();
-        let (mut state, mut last) = (0, nobody);
-        while best[place(state, last)] > 0 {
-            let here = best[place(state, last)];
+        let (mut state, mut last) = (0, no_process);
+        while best[node_index(state, last)] > 0 {
+            let here = best[node_index(state, last)];
             let step = self
                 .graph
                 .edges(state)
                 .filter_map(|(to, choice)| {
-                    let next = self.worker(choice).unwrap_or(last);
-                    let rest = best[place(to, next)];
+                    let next = self.running_process(choice).unwrap_or(last);
+                    let rest = best[node_index(to, next)];
                     let fits = rest < here && rest + self.cost(state, last, choice) == here;
                     fits.then_some((choice, to, next))
                 })
@@ -317,13 +321,13 @@ impl<F: Fn(Choice) -> Option<usize>> Paths<'_, F> {
 }
 
 /// Edges by the state that they lead to.
-struct Backward {
+struct ReverseEdges {
     start: Vec<u64>,
-    edges: Vec<(u32, Packed)>,
+    edges: Vec<(u32, PackedChoice)>,
 }
 
-impl Backward {
-    fn of(graph: &Graph, states: usize) -> Backward {
+impl ReverseEdges {
+    fn new(graph: &StateGraph, states: usize) -> ReverseEdges {
         let mut start = vec![0u64; states + 1];
         // Edges that have moved have left their old places behind.
         for (first, len) in &graph.spans {
@@ -335,7 +339,7 @@ impl Backward {
             start[at + 1] += start[at];
         }
         let mut next = start.clone();
-        let mut edges = vec![(0, Packed(0)); start[states] as usize];
+        let mut edges = vec![(0, PackedChoice(0)); start[states] as usize];
         for (from, (first, len)) in graph.spans.iter().enumerate() {
             for at in *first as usize..*first as usize + *len as usize {
                 let slot = &mut next[graph.to[at] as usize];
@@ -343,7 +347,7 @@ impl Backward {
                 *slot += 1;
             }
         }
-        Backward { start, edges }
+        ReverseEdges { start, edges }
     }
 
     fn edges(&self, state: u32) -> impl Iterator<Item = (u32, Choice)> + '_ {
@@ -359,7 +363,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn choices_survive_packing() {
+    fn packing_round_trips() {
         let (p, r, s) = (ProcessId(3), RequestId(70_000), SessionId(200));
         let choices = [
             Choice::Step(p, r),
@@ -379,20 +383,20 @@ mod tests {
             Choice::Route(s, 7),
         ];
         for choice in choices {
-            assert_eq!(Choice::from(Packed::from(choice)), choice);
+            assert_eq!(Choice::from(PackedChoice::from(choice)), choice);
         }
     }
 
     #[test]
     fn the_smallest_path_has_few_faults_then_few_switches() {
-        let step = |p, r| Packed::from(Choice::Step(ProcessId(p), RequestId(r)));
-        let crash = Packed::from(Choice::Crash(ProcessId(0)));
-        let mut graph = Graph::default();
+        let step = |p, r| PackedChoice::from(Choice::Step(ProcessId(p), RequestId(r)));
+        let crash = PackedChoice::from(Choice::Crash(ProcessId(0)));
+        let mut graph = StateGraph::default();
         // 0 -crash-> 4; 0 -p0-> 1 -p1-> 2 -p0-> 4; 0 -p0-> 1 -p0-> 3 -p1-> 4.
-        graph.expand(0, &[(4, crash), (1, step(0, 0))]);
-        graph.expand(1, &[(2, step(1, 0)), (3, step(0, 1))]);
-        graph.expand(2, &[(4, step(0, 1))]);
-        graph.expand(3, &[(4, step(1, 0))]);
+        graph.add_edges(0, &[(4, crash), (1, step(0, 0))]);
+        graph.add_edges(1, &[(2, step(1, 0)), (3, step(0, 1))]);
+        graph.add_edges(2, &[(4, step(0, 1))]);
+        graph.add_edges(3, &[(4, step(1, 0))]);
         let process_of = |choice| match choice {
             Choice::Step(ProcessId(p), _) => Some(usize::from(p)),
             _ => None,
@@ -402,7 +406,7 @@ mod tests {
         assert_eq!(path, expected);
         assert_eq!(graph.interleavings(), Some(3.0));
         // A state that is expanded again keeps what it had.
-        graph.expand(2, &[(3, step(1, 1))]);
+        graph.add_edges(2, &[(3, step(1, 1))]);
         assert_eq!(graph.interleavings(), Some(4.0));
         assert_eq!(graph.smallest_path(&[4], process_of, 2), expected);
     }

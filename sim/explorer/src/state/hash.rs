@@ -31,12 +31,12 @@ fn finish(mut x: u64) -> u64 {
 
 /// A fingerprint as a key: two words, so that entries of the visited table take no padding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Key([u64; 2]);
+pub(crate) struct StateKey([u64; 2]);
 
-impl Key {
+impl StateKey {
     /// A word in which keys differ evenly.
     #[inline]
-    pub(crate) fn word(self) -> u64 {
+    pub(crate) fn hash64(self) -> u64 {
         self.0[0] ^ self.0[1].rotate_left(32)
     }
 
@@ -46,14 +46,14 @@ impl Key {
     }
 }
 
-impl From<u128> for Key {
+impl From<u128> for StateKey {
     #[inline]
-    fn from(fingerprint: u128) -> Key {
-        Key([fingerprint as u64, (fingerprint >> 64) as u64])
+    fn from(fingerprint: u128) -> StateKey {
+        StateKey([fingerprint as u64, (fingerprint >> 64) as u64])
     }
 }
 
-impl std::hash::Hash for Key {
+impl std::hash::Hash for StateKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.0[0] ^ self.0[1].rotate_left(32));
     }
@@ -61,9 +61,9 @@ impl std::hash::Hash for Key {
 
 /// Fingerprints are hashes already.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Identity(u64);
+pub(crate) struct IdentityHasher(u64);
 
-impl Hasher for Identity {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -78,4 +78,4 @@ impl Hasher for Identity {
 }
 
 /// Builds [`Identity`].
-pub(crate) type BuildIdentity = BuildHasherDefault<Identity>;
+pub(crate) type BuildIdentityHasher = BuildHasherDefault<IdentityHasher>;

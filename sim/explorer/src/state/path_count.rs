@@ -2,15 +2,15 @@
 
 use rowlock_model::verdict::Interleavings;
 
-use super::graph::Graph;
+use super::graph::StateGraph;
 
-impl Graph {
+impl StateGraph {
     /// The exact number of paths from the initial state to states without edges.
-    pub(crate) fn paths(&self) -> Interleavings {
+    pub(crate) fn path_count(&self) -> Interleavings {
         const NEW: u32 = 0;
         const OPEN: u32 = 1;
         const DONE: u32 = 2;
-        let states = self.states();
+        let states = self.state_count();
         let mut marks = vec![NEW; states];
         let mut paths: Vec<Option<u128>> = vec![Some(0); states];
         let mut stack = vec![(0u32, false)];
@@ -54,23 +54,23 @@ mod tests {
     use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 
     use super::*;
-    use crate::state::graph::Packed;
+    use crate::state::graph::PackedChoice;
 
-    fn graph(edges: &[(u32, u32)]) -> Graph {
-        let mut graph = Graph::default();
+    fn graph(edges: &[(u32, u32)]) -> StateGraph {
+        let mut graph = StateGraph::default();
         for (from, to) in edges {
             let choice = Choice::Step(ProcessId(*to as u8), RequestId(*to));
-            graph.expand(*from, &[(*to, Packed::from(choice))]);
+            graph.add_edges(*from, &[(*to, PackedChoice::from(choice))]);
         }
         graph
     }
 
     #[test]
-    fn paths_are_counted_exactly_or_endless() {
+    fn path_count_is_exact_or_infinite() {
         let diamond = graph(&[(0, 1), (0, 2), (1, 3), (2, 3), (3, 4)]);
-        assert_eq!(diamond.paths(), Interleavings::Exactly(2));
+        assert_eq!(diamond.path_count(), Interleavings::Exactly(2));
         let cycle = graph(&[(0, 1), (1, 2), (2, 0)]);
-        assert_eq!(cycle.paths(), Interleavings::Endless);
+        assert_eq!(cycle.path_count(), Interleavings::Endless);
         // Sixty times two ways each; and a hundred and thirty times, which is more than fits.
         let chain = |n: u32| -> Vec<(u32, u32)> {
             let link = |at: u32| {
@@ -84,8 +84,11 @@ mod tests {
             };
             (0..n).flat_map(link).collect()
         };
-        assert_eq!(graph(&chain(60)).paths(), Interleavings::Exactly(1 << 60));
-        assert_eq!(graph(&chain(130)).paths(), Interleavings::Beyond);
+        assert_eq!(
+            graph(&chain(60)).path_count(),
+            Interleavings::Exactly(1 << 60)
+        );
+        assert_eq!(graph(&chain(130)).path_count(), Interleavings::Beyond);
         assert_eq!(
             Interleavings::Exactly(6_360).to_string(),
             "6,360 interleavings"

@@ -20,7 +20,10 @@ use rowlock_model::Dialect;
 use rustc_hash::FxHashMap;
 
 use crate::error::ExploreError;
-use crate::runtime::{Ask, Event, Finish, Given, Label, Live, Note, Observed, Program, Rest};
+use crate::runtime::{
+    Completion, EmittedEvent, HostRequest, HostResponse, Label, Observed, PollResult, ProcessInput,
+    Program, RunningProcess,
+};
 use rowlock_engine::database::{Request, StatementId};
 
 /// A node: one history.
@@ -34,7 +37,7 @@ impl NodeId {
 
 /// Who is polled, and when.
 #[derive(Clone, Debug)]
-pub(crate) struct Viewer {
+pub(crate) struct PollContext {
     pub(crate) process: usize,
     pub(crate) name: Arc<str>,
     pub(crate) now_micros: i64,
@@ -66,36 +69,36 @@ pub(crate) struct Node {
     pub(crate) pending: Vec<Pending>,
     pub(crate) closed: Vec<u16>,
     pub(crate) sessions: u16,
-    pub(crate) places: Vec<u16>,
-    pub(crate) notes: Vec<Note>,
-    pub(crate) finish: Option<Finish>,
+    pub(crate) session_slots: Vec<u16>,
+    pub(crate) emitted: Vec<EmittedEvent>,
+    pub(crate) finish: Option<Completion>,
     /// Nothing but a new history: no session was closed, no sleep begins, nothing has ended.
-    pub(crate) is_calm: bool,
+    pub(crate) is_simple: bool,
     /// If all that is pending is one statement in the first session: its number.
-    pub(crate) only: Option<u32>,
+    pub(crate) sole_request: Option<u32>,
     /// Sessions that the harness opened stand where they stood.
-    pub(crate) keeps_places: bool,
+    pub(crate) keeps_sessions: bool,
     /// Where answers lead that the server gives by number: request, number, history.
-    known: Vec<(u32, u32, NodeId)>,
-    rest: Rest,
+    memo_edges: Vec<(u32, u32, NodeId)>,
+    poll_result: PollResult,
     origin: Origin,
-    edges: Edges<Event>,
-    live: Option<Live>,
+    edges: Edges<ProcessInput>,
+    process: Option<RunningProcess>,
 }
 
 /// How a node is reached.
 #[derive(Clone)]
 struct Origin {
-    from: From,
-    viewer: Viewer,
+    parent: Parent,
+    context: PollContext,
 }
 
 #[derive(Clone)]
-enum From {
+enum Parent {
     /// A round begins with this local state.
     Start(u32),
     /// An event after another history.
-    After(NodeId, Event),
+    After(NodeId, ProcessInput),
 }
 
 /// Children by key; scanned while few.
@@ -145,17 +148,17 @@ enum Edge {
     /// Always to the same history.
     To(NodeId),
     /// That depends on what the code looked at while it was polled.
-    Seen(Observed, Vec<(i64, usize, NodeId)>),
+    ByContext(Observed, Vec<(i64, usize, NodeId)>),
 }
 
 impl Edge {
-    fn to(&self, viewer: &Viewer) -> Option<NodeId> {
+    fn to(&self, context: &PollContext) -> Option<NodeId> {
         match self {
             Edge::To(node) => Some(*node),
-            Edge::Seen(observed, list) => {
-                let (time, who) = seen(*observed, viewer);
+            Edge::ByContext(observed, list) => {
+                let (time, process) = observed_context(*observed, context);
                 list.iter()
-                    .find(|(t, w, _)| *t == time && *w == who)
+                    .find(|(t, w, _)| *t == time && *w == process)
                     .map(|(_, _, node)| *node)
             }
         }
@@ -163,10 +166,18 @@ impl Edge {
 }
 
 /// What of the viewer counts, given what was looked at.
-fn seen(observed: Observed, viewer: &Viewer) -> (i64, usize) {
+fn observed_context(observed: Observed, context: &PollContext) -> (i64, usize) {
     (
-        if observed.clock { viewer.now_micros } else { 0 },
-        if observed.identity { viewer.process } else { 0 },
+        if observed.clock {
+            context.now_micros
+        } else {
+            0
+        },
+        if observed.identity {
+            context.process
+        } else {
+            0
+        },
     )
 }
 
@@ -213,19 +224,19 @@ impl Trie {
     pub(crate) fn root(
         &mut self,
         local: u32,
-        viewer: &Viewer,
+        context: &PollContext,
         prepare: Prepare<'_>,
     ) -> Result<NodeId, ExploreError> {
-        if let Some(node) = self.roots.get(&local).and_then(|edge| edge.to(viewer)) {
+        if let Some(node) = self.roots.get(&local).and_then(|edge| edge.to(context)) {
             return Ok(node);
         }
-        let mut live = Live::new(&self.program, self.dialect, self.sessions, local);
-        let rest = live.start(viewer.process, &viewer.name, viewer.now_micros);
+        let mut running = RunningProcess::new(&self.program, self.dialect, self.sessions, local);
+        let poll_result = running.start(context.process, &context.name, context.now_micros);
         let origin = Origin {
-            from: From::Start(local),
-            viewer: viewer.clone(),
+            parent: Parent::Start(local),
+            context: context.clone(),
         };
-        self.add(origin, rest, live, prepare)
+        self.add(origin, poll_result, running, prepare)
     }
 
     /// The history of a round that begins with local state `local`, if it is known and the same for
@@ -240,17 +251,23 @@ impl Trie {
 
     /// The history after an answer by number, if it is known and the same for all.
     #[inline(always)]
-    pub(crate) fn after_known(&self, node: NodeId, request: u32, number: u32) -> Option<NodeId> {
-        let known = self.node(node).known.iter();
+    pub(crate) fn memoized_child(&self, node: NodeId, request: u32, number: u32) -> Option<NodeId> {
+        let known = self.node(node).memo_edges.iter();
         let mut found = known.filter(|(r, n, _)| *r == request && *n == number);
         found.next().map(|(.., next)| *next)
     }
 
     /// Remembers where an answer by number leads, if that is the same for all.
-    pub(crate) fn remember(&mut self, node: NodeId, request: u32, number: u32, event: &Event) {
+    pub(crate) fn cache_memoized_child(
+        &mut self,
+        node: NodeId,
+        request: u32,
+        number: u32,
+        event: &ProcessInput,
+    ) {
         if let Some(Edge::To(next)) = self.node(node).edges.get(event) {
             let next = *next;
-            let known = &mut self.nodes[node.0 as usize].known;
+            let known = &mut self.nodes[node.0 as usize].memo_edges;
             known.push((request, number, next));
         }
     }
@@ -259,55 +276,58 @@ impl Trie {
     pub(crate) fn advance(
         &mut self,
         node: NodeId,
-        event: Event,
-        viewer: impl FnOnce() -> Viewer,
+        event: ProcessInput,
+        context: impl FnOnce() -> PollContext,
         prepare: Prepare<'_>,
     ) -> Result<NodeId, ExploreError> {
         let edge = self.node(node).edges.get(&event);
         if let Some(Edge::To(child)) = edge {
             return Ok(*child);
         }
-        let viewer = viewer();
-        if let Some(child) = edge.and_then(|edge| edge.to(&viewer)) {
+        let context = context();
+        if let Some(child) = edge.and_then(|edge| edge.to(&context)) {
             return Ok(child);
         }
-        let mut live = match self.nodes[node.0 as usize].live.take() {
-            Some(live) => live,
-            None => self.rebuild(node, &viewer)?,
+        let mut running = match self.nodes[node.0 as usize].process.take() {
+            Some(running) => running,
+            None => self.rebuild(node, &context)?,
         };
-        let rest = live.tell(&event, viewer.process, &viewer.name, viewer.now_micros);
+        let poll_result =
+            running.deliver(&event, context.process, &context.name, context.now_micros);
         let origin = Origin {
-            from: From::After(node, event),
-            viewer,
+            parent: Parent::After(node, event),
+            context,
         };
-        self.add(origin, rest, live, prepare)
+        self.add(origin, poll_result, running, prepare)
     }
 
     fn add(
         &mut self,
         origin: Origin,
-        rest: Rest,
-        live: Live,
+        poll_result: PollResult,
+        running: RunningProcess,
         prepare: Prepare<'_>,
     ) -> Result<NodeId, ExploreError> {
         let id = NodeId(self.nodes.len() as u32);
         self.polls += 1;
-        self.link(&origin, rest.observed, id)?;
-        let pending = rest.pending.iter().map(|ask| Pending {
-            id: ask.id,
-            action: action(&ask.ask, prepare),
-            label: ask.label.clone(),
-            orphan: ask.orphan,
-            main: ask.main,
+        self.link(&origin, poll_result.observed, id)?;
+        let pending = poll_result.pending.iter().map(|request| Pending {
+            id: request.id,
+            action: action(&request.request, prepare),
+            label: request.label.clone(),
+            orphan: request.orphan,
+            main: request.main,
         });
         let pending: Vec<Pending> = pending.collect();
         let sleeps = |p: &Pending| matches!(p.action, Action::Sleep(_));
-        let mut places = rest.places.iter().enumerate();
+        let mut slots = poll_result.session_slots.iter().enumerate();
         self.nodes.push(Node {
-            is_calm: rest.closed.is_empty() && rest.finish.is_none() && !pending.iter().any(sleeps),
-            keeps_places: places.all(|(at, local)| usize::from(*local) == at),
-            known: Vec::new(),
-            only: match &pending[..] {
+            is_simple: poll_result.closed.is_empty()
+                && poll_result.finish.is_none()
+                && !pending.iter().any(sleeps),
+            keeps_sessions: slots.all(|(at, local)| usize::from(*local) == at),
+            memo_edges: Vec::new(),
+            sole_request: match &pending[..] {
                 [
                     Pending {
                         id,
@@ -318,20 +338,21 @@ impl Trie {
                 _ => None,
             },
             pending,
-            closed: rest.closed.clone(),
-            sessions: rest.sessions,
-            places: rest.places.clone(),
-            notes: rest.notes.clone(),
-            finish: rest.finish.clone(),
+            closed: poll_result.closed.clone(),
+            sessions: poll_result.sessions,
+            session_slots: poll_result.session_slots.clone(),
+            emitted: poll_result.emitted.clone(),
+            finish: poll_result.finish.clone(),
             // Statements may still be on their way when a process is done.
-            live: (rest.finish.is_none() || !rest.pending.is_empty()).then_some(live),
+            process: (poll_result.finish.is_none() || !poll_result.pending.is_empty())
+                .then_some(running),
             edges: Edges::default(),
-            rest,
+            poll_result,
             origin,
         });
-        if is_audited(self.nodes.len()) {
-            let viewer = self.nodes[id.0 as usize].origin.viewer.clone();
-            self.rebuild(id, &viewer)?;
+        if should_check_determinism(self.nodes.len()) {
+            let context = self.nodes[id.0 as usize].origin.context.clone();
+            self.rebuild(id, &context)?;
         }
         Ok(id)
     }
@@ -344,26 +365,28 @@ impl Trie {
         id: NodeId,
     ) -> Result<(), ExploreError> {
         let plain = observed == Observed::default();
-        let (time, who) = seen(observed, &origin.viewer);
+        let (time, process) = observed_context(observed, &origin.context);
         let fresh = || match plain {
             true => Edge::To(id),
-            false => Edge::Seen(observed, vec![(time, who, id)]),
+            false => Edge::ByContext(observed, vec![(time, process, id)]),
         };
-        let known = match &origin.from {
-            From::Start(local) => self.roots.slot(local),
-            From::After(parent, event) => self.nodes[parent.0 as usize].edges.slot(event),
+        let known = match &origin.parent {
+            Parent::Start(local) => self.roots.slot(local),
+            Parent::After(parent, event) => self.nodes[parent.0 as usize].edges.slot(event),
         };
         match known {
-            Some(Edge::Seen(before, list)) if *before == observed => list.push((time, who, id)),
+            Some(Edge::ByContext(before, list)) if *before == observed => {
+                list.push((time, process, id))
+            }
             Some(_) => {
                 return Err(ExploreError::nondeterministic(
-                    &origin.viewer.name,
+                    &origin.context.name,
                     "it looked at the clock or its name in one run and not in another".to_owned(),
                 ));
             }
-            None => match &origin.from {
-                From::Start(local) => self.roots.push(*local, fresh()),
-                From::After(parent, event) => {
+            None => match &origin.parent {
+                Parent::Start(local) => self.roots.push(*local, fresh()),
+                Parent::After(parent, event) => {
                     self.nodes[parent.0 as usize]
                         .edges
                         .push(event.clone(), fresh());
@@ -374,50 +397,61 @@ impl Trie {
     }
 
     /// Builds the process after the history of `node` anew and compares it with the record.
-    fn rebuild(&mut self, node: NodeId, viewer: &Viewer) -> Result<Live, ExploreError> {
+    fn rebuild(
+        &mut self,
+        node: NodeId,
+        context: &PollContext,
+    ) -> Result<RunningProcess, ExploreError> {
         let mut path = vec![node];
         let local = loop {
             let last = *path.last().expect("a path has a node");
-            match &self.node(last).origin.from {
-                From::Start(local) => break *local,
-                From::After(parent, _) => path.push(*parent),
+            match &self.node(last).origin.parent {
+                Parent::Start(local) => break *local,
+                Parent::After(parent, _) => path.push(*parent),
             }
         };
         path.reverse();
-        let mut live = Live::new(&self.program, self.dialect, self.sessions, local);
+        let mut running = RunningProcess::new(&self.program, self.dialect, self.sessions, local);
         for (at, id) in path.iter().enumerate() {
             let node = self.node(*id);
             // A viewer that was looked at is the same for all who get here; else anyone will do.
-            let by = match node.rest.observed == Observed::default() {
-                true => viewer,
-                false => &node.origin.viewer,
+            let by = match node.poll_result.observed == Observed::default() {
+                true => context,
+                false => &node.origin.context,
             };
-            let rest = match &node.origin.from {
-                From::Start(_) => live.start(by.process, &by.name, by.now_micros),
-                From::After(_, event) => live.tell(event, by.process, &by.name, by.now_micros),
+            let poll_result = match &node.origin.parent {
+                Parent::Start(_) => running.start(by.process, &by.name, by.now_micros),
+                Parent::After(_, event) => {
+                    running.deliver(event, by.process, &by.name, by.now_micros)
+                }
             };
             self.rebuild_polls += 1;
             let node = self.node(*id);
-            if rest != node.rest {
+            if poll_result != node.poll_result {
                 return Err(ExploreError::nondeterministic(
-                    &viewer.name,
-                    self.difference(&path[..=at], &node.rest, &rest),
+                    &context.name,
+                    self.describe_difference(&path[..=at], &node.poll_result, &poll_result),
                 ));
             }
         }
-        Ok(live)
+        Ok(running)
     }
 
     /// Two runs of the same history, side by side.
-    fn difference(&self, path: &[NodeId], first: &Rest, second: &Rest) -> String {
+    fn describe_difference(
+        &self,
+        path: &[NodeId],
+        first: &PollResult,
+        second: &PollResult,
+    ) -> String {
         let mut text = String::from("after the same history it went on differently\nhistory:\n");
         for id in path {
-            match &self.node(*id).origin.from {
-                From::Start(local) if *local == 0 => text.push_str("  start\n"),
-                From::Start(local) => {
+            match &self.node(*id).origin.parent {
+                Parent::Start(local) if *local == 0 => text.push_str("  start\n"),
+                Parent::Start(local) => {
                     let _ = writeln!(text, "  start with local state number {local}");
                 }
-                From::After(parent, event) => {
+                Parent::After(parent, event) => {
                     let _ = writeln!(text, "  {}", describe_event(self.node(*parent), event));
                 }
             }
@@ -425,26 +459,26 @@ impl Trie {
         let _ = write!(
             text,
             "first run:  {}\nsecond run: {}",
-            describe_rest(first),
-            describe_rest(second)
+            describe_poll_result(first),
+            describe_poll_result(second)
         );
         text
     }
 }
 
 /// Whether the n-th node is rebuilt at once: the first ones, then exponentially rarer, and a few.
-fn is_audited(n: usize) -> bool {
+fn should_check_determinism(n: usize) -> bool {
     n <= 8 || n.is_power_of_two() || n.is_multiple_of(256)
 }
 
-fn action(ask: &Ask, prepare: Prepare<'_>) -> Action {
-    match ask {
-        Ask::Exec(session, sql, args) => {
+fn action(request: &HostRequest, prepare: Prepare<'_>) -> Action {
+    match request {
+        HostRequest::Exec(session, sql, args) => {
             Action::Run(*session, Request::Exec(prepare(sql), Arc::clone(args)))
         }
-        Ask::Batch(session, sql) => Action::Run(*session, Request::Batch(Arc::clone(sql))),
-        Ask::Connect => Action::Connect,
-        Ask::Sleep(micros) => Action::Sleep(*micros),
+        HostRequest::Batch(session, sql) => Action::Run(*session, Request::Batch(Arc::clone(sql))),
+        HostRequest::Connect => Action::Connect,
+        HostRequest::Sleep(micros) => Action::Sleep(*micros),
     }
 }
 
@@ -456,62 +490,71 @@ impl Node {
     }
 
     /// Whether the code looked at its clock when it got here.
-    pub(crate) fn looked_at_clock(&self) -> bool {
-        self.rest.observed.clock
+    pub(crate) fn reads_clock(&self) -> bool {
+        self.poll_result.observed.clock
     }
 
     /// Whether the code looked at its name, or drew a random number, when it got here.
-    pub(crate) fn looked_at_name(&self) -> bool {
-        self.rest.observed.identity
+    pub(crate) fn reads_identity(&self) -> bool {
+        self.poll_result.observed.identity
     }
 
     /// What the process asked for in a pending request.
-    pub(crate) fn ask(&self, at: usize) -> &Ask {
-        &self.rest.pending[at].ask
+    pub(crate) fn host_request(&self, at: usize) -> &HostRequest {
+        &self.poll_result.pending[at].request
     }
 }
 
-pub(crate) fn describe_ask(ask: &Ask) -> String {
-    match ask {
-        Ask::Exec(_, sql, args) if args.is_empty() => sql.to_string(),
-        Ask::Exec(_, sql, args) => {
+pub(crate) fn describe_request(request: &HostRequest) -> String {
+    match request {
+        HostRequest::Exec(_, sql, args) if args.is_empty() => sql.to_string(),
+        HostRequest::Exec(_, sql, args) => {
             let args: Vec<String> = args.iter().map(ToString::to_string).collect();
             format!("{sql} [{}]", args.join(", "))
         }
-        Ask::Batch(_, sql) => sql.to_string(),
-        Ask::Connect => "connect".to_owned(),
-        Ask::Sleep(micros) => format!("sleep {micros} us"),
+        HostRequest::Batch(_, sql) => sql.to_string(),
+        HostRequest::Connect => "connect".to_owned(),
+        HostRequest::Sleep(micros) => format!("sleep {micros} us"),
     }
 }
 
-fn describe_event(before: &Node, event: &Event) -> String {
+fn describe_event(before: &Node, event: &ProcessInput) -> String {
     let (id, what) = match event {
-        Event::Cancel(id) => (*id, "cancelled".to_owned()),
-        Event::Reply(id, given) => (*id, describe_given(given)),
+        ProcessInput::Cancel(id) => (*id, "cancelled".to_owned()),
+        ProcessInput::Response(id, response) => (*id, describe_response(response)),
     };
-    match before.rest.pending.iter().find(|ask| ask.id == id) {
-        Some(pending) => format!("{}: {what}", describe_ask(&pending.ask)),
+    match before
+        .poll_result
+        .pending
+        .iter()
+        .find(|request| request.id == id)
+    {
+        Some(pending) => format!("{}: {what}", describe_request(&pending.request)),
         None => what,
     }
 }
 
-fn describe_given(given: &Given) -> String {
-    match given {
-        Given::Exec(result) => rowlock_model::Outcome::of(result).to_string(),
-        Given::Batch(Ok(batch)) => match &batch.error {
+fn describe_response(response: &HostResponse) -> String {
+    match response {
+        HostResponse::Exec(result) => rowlock_model::Outcome::from_result(result).to_string(),
+        HostResponse::Batch(Ok(batch)) => match &batch.error {
             Some(error) => error.to_string(),
             None => "ok".to_owned(),
         },
-        Given::Batch(Err(error)) | Given::Connected(Err(error)) => error.to_string(),
-        Given::Connected(Ok(())) | Given::Slept => "ok".to_owned(),
-        Given::Forgotten => "over, nobody waited".to_owned(),
+        HostResponse::Batch(Err(error)) | HostResponse::Connected(Err(error)) => error.to_string(),
+        HostResponse::Connected(Ok(())) | HostResponse::Slept => "ok".to_owned(),
+        HostResponse::Discarded => "over, nobody waited".to_owned(),
     }
 }
 
-fn describe_rest(rest: &Rest) -> String {
-    if let Some(finish) = &rest.finish {
+fn describe_poll_result(poll_result: &PollResult) -> String {
+    if let Some(finish) = &poll_result.finish {
         return format!("{finish:?}");
     }
-    let asks: Vec<String> = rest.pending.iter().map(|p| describe_ask(&p.ask)).collect();
-    asks.join("; ")
+    let requests: Vec<String> = poll_result
+        .pending
+        .iter()
+        .map(|p| describe_request(&p.request))
+        .collect();
+    requests.join("; ")
 }

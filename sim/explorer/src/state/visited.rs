@@ -6,19 +6,19 @@
 
 use hashbrown::HashTable;
 
-use super::hash::Key;
+use super::hash::StateKey;
 
 /// Fingerprints, numbered from 0 as they come. Who keeps more of a state keeps it under its number.
 #[derive(Debug, Default)]
-pub(crate) struct Table {
-    numbers: HashTable<u32>,
-    keys: Vec<Key>,
+pub(crate) struct VisitedTable {
+    ids: HashTable<u32>,
+    keys: Vec<StateKey>,
 }
 
 /// For so many there is room at the beginning.
-const FIRST_KEYS: usize = 1 << 9;
+const INITIAL_CAPACITY: usize = 1 << 9;
 
-impl Table {
+impl VisitedTable {
     /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
@@ -26,41 +26,41 @@ impl Table {
 
     /// Bytes in use.
     pub(crate) fn bytes(&self) -> u64 {
-        (self.numbers.allocation_size() + size_of_val(&*self.keys)) as u64
+        (self.ids.allocation_size() + size_of_val(&*self.keys)) as u64
     }
 
     /// The number of a key.
     #[inline]
-    pub(crate) fn find(&self, key: Key) -> Option<u32> {
-        let is_it = |number: &u32| self.keys[*number as usize] == key;
-        self.numbers.find(key.word(), is_it).copied()
+    pub(crate) fn find(&self, key: StateKey) -> Option<u32> {
+        let is_match = |id: &u32| self.keys[*id as usize] == key;
+        self.ids.find(key.hash64(), is_match).copied()
     }
 
     /// Adds a key that is not there; its number.
     #[inline]
-    pub(crate) fn add(&mut self, key: Key) -> u32 {
+    pub(crate) fn add(&mut self, key: StateKey) -> u32 {
         debug_assert_eq!(self.find(key), None);
-        if self.numbers.len() == self.numbers.capacity() {
+        if self.ids.len() == self.ids.capacity() {
             self.grow();
         }
-        let number = u32::try_from(self.keys.len()).expect("fewer than 2^32 states");
+        let id = u32::try_from(self.keys.len()).expect("fewer than 2^32 states");
         self.keys.push(key);
-        self.enter(number);
-        number
+        self.insert_id(id);
+        id
     }
 
     #[inline]
-    fn enter(&mut self, number: u32) {
-        let hash = |number: &u32| self.keys[*number as usize].word();
-        self.numbers.insert_unique(hash(&number), number, hash);
+    fn insert_id(&mut self, id: u32) {
+        let hash = |id: &u32| self.keys[*id as usize].hash64();
+        self.ids.insert_unique(hash(&id), id, hash);
     }
 
     /// Growing by itself, the table would read the keys in its own order, each from somewhere else in memory.
     #[cold]
     fn grow(&mut self) {
-        self.numbers = HashTable::with_capacity((self.keys.len() * 2).max(FIRST_KEYS));
-        for number in 0..self.keys.len() {
-            self.enter(number as u32);
+        self.ids = HashTable::with_capacity((self.keys.len() * 2).max(INITIAL_CAPACITY));
+        for id in 0..self.keys.len() {
+            self.insert_id(id as u32);
         }
     }
 }
@@ -69,8 +69,8 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn keeps_apart(count: u32, key: impl Fn(u64) -> Key) {
-        let mut table = Table::default();
+    fn assert_keys_are_distinct(count: u32, key: impl Fn(u64) -> StateKey) {
+        let mut table = VisitedTable::default();
         for n in 0..count {
             assert_eq!(table.find(key(n.into())), None);
             assert_eq!(table.add(key(n.into())), n);
@@ -83,14 +83,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_put_in_is_found_and_nothing_else() {
-        keeps_apart(5_000, |n| Key::from(crate::state::hash::mix(1, n, 2)));
+    fn finds_exactly_the_added_keys() {
+        assert_keys_are_distinct(5_000, |n| StateKey::from(crate::state::hash::mix(1, n, 2)));
     }
 
     #[test]
-    fn all_bits_of_a_fingerprint_count() {
-        let key = |n: u64| Key::from(u128::from(n.rotate_left(32)) << 64 | u128::from(n));
-        assert_eq!(key(1).word(), key(2).word());
-        keeps_apart(1_000, key);
+    fn compares_all_fingerprint_bits() {
+        let key = |n: u64| StateKey::from(u128::from(n.rotate_left(32)) << 64 | u128::from(n));
+        assert_eq!(key(1).hash64(), key(2).hash64());
+        assert_keys_are_distinct(1_000, key);
     }
 }

@@ -5,110 +5,114 @@ use std::sync::Arc;
 use rowlock_model::Value;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 
-use super::global::{Flaw, Happened, World};
-use crate::property::monitor::{Inspect, Remark, Seen, What};
-use crate::reduction::footprints::Own;
+use super::global::{GlobalState, PathAbort, StepEffects};
+use crate::property::monitor::{CommittedState, MonitorResult, Observation, ObservationKind};
+use crate::reduction::footprints::ExplorerObject;
 
-impl World {
+impl GlobalState {
     /// Lets the monitors see what happened.
-    pub(crate) fn watch(&mut self, choice: Choice) -> Result<(), Flaw> {
-        let happened = std::mem::take(&mut self.happened);
-        let result = self.watch_all(choice, &happened);
-        self.happened = happened;
+    pub(crate) fn notify_monitors(&mut self, choice: Choice) -> Result<(), PathAbort> {
+        let effects = std::mem::take(&mut self.effects);
+        let result = self.emit_observations(choice, &effects);
+        self.effects = effects;
         result
     }
 
-    fn watch_all(&mut self, choice: Choice, happened: &Happened) -> Result<(), Flaw> {
-        let process = happened.process.map(ProcessId);
+    fn emit_observations(
+        &mut self,
+        choice: Choice,
+        effects: &StepEffects,
+    ) -> Result<(), PathAbort> {
+        let process = effects.process.map(ProcessId);
         let name = match process {
             Some(ProcessId(p)) => Arc::clone(&self.actors[usize::from(p)].name),
             None => "".into(),
         };
-        let label = self.label(happened);
-        let event = Seen {
+        let label = self.step_label(effects);
+        let event = Observation {
             choice,
             process,
             name: &name,
-            what: What::Other,
+            kind: ObservationKind::Other,
         };
-        let what = match happened.session {
-            Some(session) if happened.waits || happened.pauses || happened.answer.is_some() => {
-                What::Statement {
+        let kind = match effects.session {
+            Some(session) if effects.waits || effects.pauses || effects.response.is_some() => {
+                ObservationKind::Statement {
                     session: SessionId(session),
                     step: label.as_deref(),
-                    answer: happened.answer.as_ref(),
+                    response: effects.response.as_ref(),
                 }
             }
-            _ => What::Other,
+            _ => ObservationKind::Other,
         };
-        self.show(&Seen { what, ..event })?;
-        for (entered, node) in &happened.entered {
+        self.dispatch_observation(&Observation { kind, ..event })?;
+        for (entered, node) in &effects.entered {
             let trie = self.actors[usize::from(*entered)].trie;
-            let notes = self.tries[trie].node(*node).notes.clone();
-            for note in &notes {
-                let what = What::Note {
-                    name: &note.name,
-                    values: &note.values,
+            let emitted = self.tries[trie].node(*node).emitted.clone();
+            for emitted_event in &emitted {
+                let kind = ObservationKind::Emitted {
+                    name: &emitted_event.name,
+                    values: &emitted_event.values,
                 };
-                self.show(&Seen { what, ..event })?;
+                self.dispatch_observation(&Observation { kind, ..event })?;
             }
         }
-        if happened.finished {
-            let what = What::Finished;
-            self.show(&Seen { what, ..event })?;
+        if effects.finished {
+            let kind = ObservationKind::Finished;
+            self.dispatch_observation(&Observation { kind, ..event })?;
         }
         Ok(())
     }
 
     /// The name of the step that a choice was about.
-    pub(crate) fn label(&self, happened: &Happened) -> Option<Arc<str>> {
-        let (node, at) = happened.request?;
-        let process = usize::from(happened.process?);
+    pub(crate) fn step_label(&self, effects: &StepEffects) -> Option<Arc<str>> {
+        let (node, at) = effects.request?;
+        let process = usize::from(effects.process?);
         let trie = &self.tries[self.actors[process].trie];
         trie.node(node).pending[at].label.clone()
     }
 
-    fn show(&mut self, seen: &Seen<'_>) -> Result<(), Flaw> {
+    fn dispatch_observation(&mut self, observation: &Observation<'_>) -> Result<(), PathAbort> {
         for at in 0..self.monitors.len() {
-            if self.monitors[at].ignores(seen) {
+            if self.monitors[at].ignores(observation) {
                 continue;
             }
-            self.touch(Own::Monitor(at));
+            self.touch(ExplorerObject::Monitor(at));
             let state = self.monitor_states[at];
             let db = &mut self.db;
             let mut run = |sql: &str, args: &[Value]| {
                 let query = db.prepare(sql);
                 db.query(query, args)
             };
-            let mut inspect = Inspect { run: &mut run };
-            let (after, remark) = self.monitors[at].see(state, seen, &mut inspect);
+            let mut committed = CommittedState { run: &mut run };
+            let (after, result) = self.monitors[at].observe(state, observation, &mut committed);
             self.set_monitor(at, after);
-            self.judge(at, remark)?;
+            self.handle_monitor_result(at, result)?;
         }
         Ok(())
     }
 
     /// Lets the monitors judge a complete run.
-    pub(crate) fn judge_end(&mut self) -> Result<(), Flaw> {
+    pub(crate) fn check_monitors_at_end(&mut self) -> Result<(), PathAbort> {
         for at in 0..self.monitors.len() {
-            let remark = self.monitors[at].end(self.monitor_states[at]);
-            self.judge(at, remark)?;
+            let result = self.monitors[at].end(self.monitor_states[at]);
+            self.handle_monitor_result(at, result)?;
         }
         Ok(())
     }
 
-    fn judge(&mut self, at: usize, remark: Remark) -> Result<(), Flaw> {
-        match remark {
-            Remark::Fine => {}
-            Remark::Happened => self.occurred[at] = true,
-            Remark::Violated(detail) => {
-                return Err(Flaw::Violation {
+    fn handle_monitor_result(&mut self, at: usize, result: MonitorResult) -> Result<(), PathAbort> {
+        match result {
+            MonitorResult::Ok => {}
+            MonitorResult::Happened => self.occurred[at] = true,
+            MonitorResult::Violated(detail) => {
+                return Err(PathAbort::Violation {
                     property: self.monitors[at].name().to_owned(),
                     detail,
                 });
             }
-            Remark::Failed(error) => {
-                return Err(Flaw::of_query(self.monitors[at].name(), error));
+            MonitorResult::Failed(error) => {
+                return Err(PathAbort::from_query_error(self.monitors[at].name(), error));
             }
         }
         Ok(())

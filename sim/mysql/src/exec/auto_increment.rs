@@ -6,11 +6,11 @@
 
 /// What a statement has reserved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Numbers {
+pub struct AutoIncReservation {
     /// How many rows it has; 0 if that is not known.
     pub rows: i64,
     /// Whether the row before was inserted.
-    pub is_kept: bool,
+    pub last_was_inserted: bool,
     next: i64,
     end: i64,
     reservations: u32,
@@ -18,23 +18,23 @@ pub struct Numbers {
     last: Option<i64>,
 }
 
-impl Numbers {
+impl AutoIncReservation {
     /// The number of a row that was not inserted is free again.
-    pub(crate) fn take_back(&mut self) {
+    pub(crate) fn reclaim_unused(&mut self) {
         if let Some(last) = self.last.take()
-            && !self.is_kept
+            && !self.last_was_inserted
         {
             self.next = last;
         }
     }
 
     /// How many have to be reserved before one can be drawn.
-    pub(crate) fn missing(&self) -> Option<i64> {
+    pub(crate) fn count_to_reserve(&self) -> Option<i64> {
         // `AUTO_INC_DEFAULT_NB_MAX_BITS` of the servers.
-        const MOST_BITS: u32 = 16;
+        const MAX_BITS: u32 = 16;
         let count = match (self.reservations, self.rows) {
             (0, rows @ 1..) => rows,
-            (reservations, _) => 1 << reservations.min(MOST_BITS),
+            (reservations, _) => 1 << reservations.min(MAX_BITS),
         };
         (self.next >= self.end).then_some(count)
     }
@@ -45,7 +45,7 @@ impl Numbers {
         self.reservations += 1;
     }
 
-    pub(crate) fn draw(&mut self) -> i64 {
+    pub(crate) fn next_value(&mut self) -> i64 {
         let number = self.next;
         self.next += 1;
         self.last = Some(number);
@@ -53,7 +53,7 @@ impl Numbers {
     }
 
     /// A row brings its own number.
-    pub(crate) fn pass(&mut self, number: i64) {
+    pub(crate) fn skip_past(&mut self, number: i64) {
         if self.end > 0 && number >= self.next {
             self.next = number + 1;
         }

@@ -5,93 +5,97 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Value};
 
-use super::handler::{Facts, Handler};
-use super::program::Within;
-use crate::database::InnoDb;
+use super::handler::{Handler, StatementInfo};
+use super::program::CallerContext;
+use crate::database::MySql;
 use crate::errors;
-use crate::lock::mdl::MetaMode;
-use crate::session::statement::{Halt, Planned, halt};
-use crate::storage::journal::Run;
-use rowlock_sql_mysql_sqlite::errors::sentence;
+use crate::lock::mdl::MdlMode;
+use crate::session::statement::{Interrupt, PlannedStatement, stop_to_interrupt};
+use crate::storage::journal::StatementJournal;
+use rowlock_sql_mysql_sqlite::errors::with_period;
 use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::plan::TableUse;
 
 /// The tables that a statement uses, and how they are locked.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tables<'t> {
-    pub(crate) own: &'t [(Arc<str>, MetaMode)],
+pub(crate) struct UsedTables<'t> {
+    pub(crate) direct: &'t [(Arc<str>, MdlMode)],
     /// Those of its triggers and functions.
-    pub(crate) of_programs: &'t [(Arc<str>, MetaMode)],
+    pub(crate) via_programs: &'t [(Arc<str>, MdlMode)],
 }
 
-impl Tables<'_> {
+impl UsedTables<'_> {
     /// The tables that triggers and functions change.
     fn written(self) -> Vec<Arc<str>> {
-        let locks = self.of_programs.iter();
-        let written = locks.filter(|(_, mode)| *mode > MetaMode::SharedRead);
+        let locks = self.via_programs.iter();
+        let written = locks.filter(|(_, mode)| *mode > MdlMode::SharedRead);
         written.map(|(name, _)| Arc::clone(name)).collect()
     }
 }
 
-impl InnoDb {
+impl MySql {
     /// Runs something over the rows of the engine. Programs that it needs run in between: it stops where it
     /// calls one, and is run again up to there.
     pub(crate) fn execute<T>(
         &mut self,
         session: SessionId,
         args: &[Value],
-        (facts, tables): (Facts, Tables<'_>),
-        run: &mut Run,
+        (info, tables): (StatementInfo, UsedTables<'_>),
+        journal: &mut StatementJournal,
         mut body: impl FnMut(&mut Executor<'_, Handler<'_>>) -> Result<T, Stop>,
-    ) -> Result<T, Halt> {
-        let dialect = self.store.flavour.dialect();
+    ) -> Result<T, Interrupt> {
+        let dialect = self.store.flavor.dialect();
         loop {
-            if run.inner.is_some() {
-                self.finish_program(session, run)?;
+            if journal.program.is_some() {
+                self.finish_program(session, journal)?;
             }
-            if self.store.trx(session).duplicates != facts.duplicates {
-                self.store.trx_mut(session).duplicates = facts.duplicates;
+            if self.store.trx(session).handles_duplicates != info.handles_duplicates {
+                self.store.trx_mut(session).handles_duplicates = info.handles_duplicates;
             }
             let mut handler = Handler {
                 store: &mut self.store,
-                run,
+                journal,
                 session,
                 args,
-                facts,
+                info,
                 waiting: None,
                 invocation: None,
             };
             let result = body(&mut Executor::new(&mut handler, dialect));
             let waiting = handler.waiting.take();
             let Some(invocation) = handler.invocation.take() else {
-                return result.map_err(|stop| halt(stop, waiting));
+                return result.map_err(|stop| stop_to_interrupt(stop, waiting));
             };
             let level = self.store.session(session).level;
-            let within = Within {
-                shares: facts.shares(level, facts.writes, !facts.writes && !facts.queries),
-                alone: facts.alone,
+            let caller = CallerContext {
+                takes_shared_locks: info.takes_shared_locks(
+                    level,
+                    info.writes,
+                    !info.writes && !info.is_query,
+                ),
+                is_autocommit_query: info.is_autocommit_query,
                 tables: tables
-                    .own
+                    .direct
                     .iter()
                     .map(|(name, _)| Arc::clone(name))
                     .collect(),
                 written: tables.written(),
                 kind: invocation.kind(),
             };
-            self.invoke(session, invocation, within, run)?;
+            self.invoke(session, invocation, caller, journal)?;
         }
     }
 
     /// A trigger or function may not change a table that the statement around it uses.
     pub(crate) fn check_tables_in_use(
         &self,
-        planned: &Planned,
-        within: &Within,
+        planned: &PlannedStatement,
+        caller: &CallerContext,
     ) -> Result<(), DbError> {
         let changed = planned.plan.tables.iter();
-        let mut changed = changed.filter(|(_, what)| *what == TableUse::Write);
-        let Some((table, _)) = changed.find(|(table, _)| within.tables.contains(&table.name))
+        let mut changed = changed.filter(|(_, table_use)| *table_use == TableUse::Write);
+        let Some((table, _)) = changed.find(|(table, _)| caller.tables.contains(&table.name))
         else {
             return Ok(());
         };
@@ -100,7 +104,7 @@ impl InnoDb {
              statement which invoked this stored function/trigger",
             table.name
         );
-        let message = sentence(self.store.flavour.dialect(), &message);
+        let message = with_period(self.store.flavor.dialect(), &message);
         Err(errors::mysql(1442, "HY000", message))
     }
 }

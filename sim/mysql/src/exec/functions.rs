@@ -1,18 +1,18 @@
 //! Functions and variables of the server.
 
-use rowlock_engine::trace::Trace;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::uncommitted;
 use rowlock_model::Value;
 
 use super::handler::Handler;
 use crate::errors;
-use crate::lock::user_lock::UserRefused;
-use crate::session::state::Waiting;
-use crate::storage::journal::Entry;
+use crate::lock::user_lock::UserLockError;
+use crate::session::state::WaitReason;
+use crate::storage::journal::JournalEntry;
 use rowlock_engine::server_ids;
 use rowlock_sql_mysql_sqlite::errors::illegal_type;
 use rowlock_sql_mysql_sqlite::exec::storage::{Host, Stop};
-use rowlock_sql_mysql_sqlite::functions::temporal::cut;
+use rowlock_sql_mysql_sqlite::functions::temporal::truncate;
 use rowlock_sql_mysql_sqlite::plan::expr::HostFunction;
 
 /// The number by which a session is known to clients: `CONNECTION_ID()`.
@@ -21,27 +21,27 @@ pub(crate) fn connection_id(session: rowlock_model::schedule::SessionId) -> i64 
 }
 
 impl Handler<'_> {
-    fn once_value(
+    fn journaled_value(
         &mut self,
         live: impl FnOnce(&mut Self) -> Result<Value, Stop>,
     ) -> Result<Value, Stop> {
-        let entry = match self.run.replay() {
+        let entry = match self.journal.replay() {
             Some(entry) => entry,
             None => {
                 let value = live(self)?;
-                self.run.record(Entry::Value(value.clone()));
-                Entry::Value(value)
+                self.journal.record(JournalEntry::Value(value.clone()));
+                JournalEntry::Value(value)
             }
         };
         match entry {
-            Entry::Value(value) => Ok(value),
+            JournalEntry::Value(value) => Ok(value),
             other => panic!("the journal has {other:?} where a value is asked for"),
         }
     }
 
     /// The name of a user lock as the server keeps it; `None` if the function answers NULL.
     fn lock_name(&mut self, value: &Value, function: &str) -> Result<Option<String>, Stop> {
-        let flavour = self.store.flavour;
+        let flavor = self.store.flavor;
         // Of a variable only the value says what it is.
         let number = match value {
             Value::Int(_) => Some("bigint"),
@@ -49,38 +49,38 @@ impl Handler<'_> {
             Value::Decimal(_) => Some("decimal"),
             _ => None,
         };
-        if let Some(kind) = number.filter(|_| flavour.is_mariadb()) {
+        if let Some(kind) = number.filter(|_| flavor.is_mariadb()) {
             return Err(illegal_type(kind, function).into());
         }
         if let Value::Bytes(bytes) = value
-            && !flavour.is_mariadb()
+            && !flavor.is_mariadb()
             && std::str::from_utf8(bytes).is_err()
         {
-            let shown = bytes.iter().map(|byte| match byte {
+            let name_text = bytes.iter().map(|byte| match byte {
                 0x20..0x7f => char::from(*byte).to_string(),
                 byte => format!("\\x{byte:02X}"),
             });
-            return Err(errors::wrong_lock_name(&shown.collect::<String>()).into());
+            return Err(errors::wrong_lock_name(&name_text.collect::<String>()).into());
         }
         let name = match value {
             Value::Null => String::new(),
-            other => errors::shown(other),
+            other => errors::display_value(other),
         };
         if name.is_empty() {
-            if flavour.is_mariadb() {
+            if flavor.is_mariadb() {
                 return Ok(None);
             }
-            let shown = if value.is_null() { "NULL" } else { "" };
-            return Err(errors::wrong_lock_name(shown).into());
+            let name_text = if value.is_null() { "NULL" } else { "" };
+            return Err(errors::wrong_lock_name(name_text).into());
         }
-        if flavour.is_mariadb() {
-            if name.len() > flavour.user_lock_name_limit() {
+        if flavor.is_mariadb() {
+            if name.len() > flavor.user_lock_name_limit() {
                 let message = format!("Identifier name '{name}' is too long");
                 return Err(errors::mysql(1059, "42000", message).into());
             }
             return Ok(Some(name));
         }
-        if name.chars().count() > flavour.user_lock_name_limit() {
+        if name.chars().count() > flavor.user_lock_name_limit() {
             let message = format!("User-level lock name '{name}' should not exceed 64 characters.");
             return Err(errors::mysql(4163, "HY000", message).into());
         }
@@ -89,11 +89,11 @@ impl Handler<'_> {
 
     /// The timeout of `GET_LOCK` in microseconds; `None` waits for ever.
     fn user_timeout(&mut self, value: &Value) -> Result<Option<i64>, Option<Value>> {
-        let mariadb = self.store.flavour.is_mariadb();
+        let mariadb = self.store.flavor.is_mariadb();
         let seconds = match value {
             Value::Null if mariadb => {
                 let message = "Incorrect timeout value: 'NULL' for get_lock".to_owned();
-                self.run.warnings.push((1411, message));
+                self.journal.warnings.push((1411, message));
                 return Err(Some(Value::Null));
             }
             Value::Null => 0.0,
@@ -105,7 +105,7 @@ impl Handler<'_> {
         };
         if seconds < 0.0 {
             if mariadb {
-                self.run
+                self.journal
                     .warnings
                     .push((1411, "Incorrect timeout value for get_lock".to_owned()));
                 return Err(Some(Value::Null));
@@ -124,14 +124,14 @@ impl Handler<'_> {
             Ok(timeout) => timeout,
             Err(value) => return Ok(value.unwrap_or(Value::Null)),
         };
-        if std::mem::take(&mut self.run.granted) {
-            if std::mem::take(&mut self.run.interrupted) {
+        if std::mem::take(&mut self.journal.granted) {
+            if std::mem::take(&mut self.journal.interrupted) {
                 return Ok(Value::Null);
             }
-            if self.run.user_deadlock {
-                return Err(errors::user_lock_deadlock(self.store.flavour).into());
+            if self.journal.user_deadlock {
+                return Err(errors::user_lock_deadlock(self.store.flavor).into());
             }
-            let timed_out = std::mem::take(&mut self.run.timed_out);
+            let timed_out = std::mem::take(&mut self.journal.timed_out);
             if timed_out {
                 self.store.cancel_user_wait(self.session);
             }
@@ -141,20 +141,20 @@ impl Handler<'_> {
         if timeout == Some(0) && holder.is_some_and(|holder| holder != self.session) {
             return Ok(Value::Int(0));
         }
-        match self.store.take_user_lock(self.session, &name) {
+        match self.store.acquire_user_lock(self.session, &name) {
             Ok(()) => Ok(Value::Int(1)),
-            Err(UserRefused::Wait) => {
-                self.waiting = Some(Waiting::UserLock);
+            Err(UserLockError::Wait) => {
+                self.waiting = Some(WaitReason::UserLock);
                 let now = self.store.now_micros();
-                self.run.until_micros = Some(match timeout {
+                self.journal.deadline_micros = Some(match timeout {
                     Some(timeout) => now.saturating_add(timeout),
                     None => i64::MAX,
                 });
                 Err(Stop::Wait)
             }
-            Err(UserRefused::Deadlock) => {
-                self.run.user_deadlock = true;
-                Err(errors::user_lock_deadlock(self.store.flavour).into())
+            Err(UserLockError::Deadlock) => {
+                self.journal.user_deadlock = true;
+                Err(errors::user_lock_deadlock(self.store.flavor).into())
             }
         }
     }
@@ -168,19 +168,19 @@ impl Handler<'_> {
                 return Err(errors::mysql(1210, "HY000", "Incorrect arguments to sleep.").into());
             }
         };
-        if seconds <= 0.0 || std::mem::take(&mut self.run.granted) {
-            self.run.timed_out = false;
+        if seconds <= 0.0 || std::mem::take(&mut self.journal.granted) {
+            self.journal.timed_out = false;
             return Ok(Value::Int(0));
         }
         let now = self.store.now_micros();
-        self.run.until_micros = Some(now + (seconds * 1e6) as i64);
-        self.waiting = Some(Waiting::Sleep);
+        self.journal.deadline_micros = Some(now + (seconds * 1e6) as i64);
+        self.waiting = Some(WaitReason::Sleep);
         Err(Stop::Wait)
     }
 
     fn live_call(&mut self, function: HostFunction, args: &[Value]) -> Result<Value, Stop> {
         use HostFunction as F;
-        let tells_time = matches!(
+        let reads_clock = matches!(
             function,
             F::Now
                 | F::UtcTimestamp
@@ -189,8 +189,8 @@ impl Handler<'_> {
                 | F::CurrentTime
                 | F::UnixTimestamp
         );
-        if !tells_time {
-            uncommitted::see();
+        if !reads_clock {
+            uncommitted::mark_observed();
         }
         let session = self.session;
         let fsp = args.first().and_then(Value::as_int).unwrap_or(0);
@@ -198,31 +198,31 @@ impl Handler<'_> {
         Ok(match function {
             F::Now | F::UtcTimestamp => {
                 self.store.now_micros();
-                Value::Timestamp(cut(self.run.start_micros, fsp))
+                Value::Timestamp(truncate(self.journal.start_micros, fsp))
             }
             F::Sysdate => {
                 // A statement takes some time until it looks at the clock again; ours stands still meanwhile.
-                let now = self.store.now_micros().max(self.run.start_micros + 1);
-                Value::Timestamp(cut(now, fsp))
+                let now = self.store.now_micros().max(self.journal.start_micros + 1);
+                Value::Timestamp(truncate(now, fsp))
             }
             F::CurrentDate => {
                 self.store.now_micros();
-                let days = self.run.start_micros.div_euclid(86_400_000_000);
+                let days = self.journal.start_micros.div_euclid(86_400_000_000);
                 Value::Date(i32::try_from(days).unwrap_or(i32::MAX))
             }
             F::CurrentTime => {
                 self.store.now_micros();
-                let time = self.run.start_micros.rem_euclid(86_400_000_000);
-                Value::Time(cut(time, fsp))
+                let time = self.journal.start_micros.rem_euclid(86_400_000_000);
+                Value::Time(truncate(time, fsp))
             }
             F::UnixTimestamp => {
                 self.store.now_micros();
-                Value::Int(self.run.start_micros.div_euclid(1_000_000))
+                Value::Int(self.journal.start_micros.div_euclid(1_000_000))
             }
             F::LastInsertId => match args.first() {
                 Some(value) => {
-                    if !self.run.has_drawn_id {
-                        self.run.insert_id = value.as_int();
+                    if !self.journal.has_generated_id {
+                        self.journal.insert_id = value.as_int();
                     }
                     value.clone()
                 }
@@ -233,7 +233,7 @@ impl Handler<'_> {
             F::ConnectionId => Value::Int(connection_id(session)),
             F::Database => Value::Text(self.store.session(session).schema.clone()),
             F::User => Value::text("root@localhost"),
-            F::Version => Value::text(self.store.flavour.version()),
+            F::Version => Value::text(self.store.flavor.version()),
             F::GetLock => self.get_lock(args)?,
             F::ReleaseLock => match self.lock_name(&args[0], "RELEASE_LOCK")? {
                 None => Value::Null,
@@ -256,15 +256,18 @@ impl Handler<'_> {
             },
             F::Sleep => self.sleep(args)?,
             F::Random if args.is_empty() && self.store.server().random.is_some() => {
-                Value::Float(self.store.draw_random())
+                Value::Float(self.store.next_random())
             }
             F::Uuid => {
-                self.store.draws.note();
-                let before = self.store.session(session).uuids;
-                self.store.world.trace.push(session, Trace::Draws(before));
+                self.store.draws.record_draw();
+                let before = self.store.session(session).uuid_count;
+                self.store
+                    .world
+                    .trace
+                    .push(session, TraceEvent::RandomDraw(before));
                 let state = self.store.session_mut(session);
-                state.uuids += 1;
-                Value::text(server_ids::timed_uuid(session, state.uuids))
+                state.uuid_count += 1;
+                Value::text(server_ids::time_based_uuid(session, state.uuid_count))
             }
             F::Random
             | F::RandomInteger
@@ -293,10 +296,10 @@ impl Host for Handler<'_> {
     }
 
     fn call(&mut self, function: HostFunction, args: &[Value]) -> Result<Value, Stop> {
-        self.once_value(|handler| handler.live_call(function, args))
+        self.journaled_value(|handler| handler.live_call(function, args))
     }
 
-    fn routine(&mut self, name: &str, args: &[Value]) -> Result<Value, Stop> {
+    fn call_user_function(&mut self, name: &str, args: &[Value]) -> Result<Value, Stop> {
         self.stored_function(name, args)
     }
 
@@ -307,19 +310,19 @@ impl Host for Handler<'_> {
             let variables = &handler.store.session(handler.session).variables;
             Ok(variables.get(name).cloned().unwrap_or(Value::Null))
         };
-        self.once_value(live).unwrap_or(Value::Null)
+        self.journaled_value(live).unwrap_or(Value::Null)
     }
 
     fn set_user_variable(&mut self, name: &str, value: Value) {
-        if self.run.replay().is_some() {
+        if self.journal.replay().is_some() {
             return;
         }
-        self.store.set_variable(self.session, name, value);
-        self.run.record(Entry::Flag(true));
+        self.store.set_user_variable(self.session, name, value);
+        self.journal.record(JournalEntry::Flag(true));
     }
 
     fn system_variable(&mut self, name: &str, global: bool) -> Result<Value, Stop> {
-        self.once_value(|handler| {
+        self.journaled_value(|handler| {
             handler.store.reads_globals();
             let value =
                 crate::session::variables::get(handler.store, handler.session, name, global)?;
@@ -328,17 +331,17 @@ impl Host for Handler<'_> {
     }
 
     fn warn(&mut self, code: u16, message: String) {
-        if self.run.replay().is_none() {
-            self.run.warnings.push((code, message));
-            self.run.record(Entry::Flag(true));
+        if self.journal.replay().is_none() {
+            self.journal.warnings.push((code, message));
+            self.journal.record(JournalEntry::Flag(true));
         }
     }
 
-    fn home(&self) -> &str {
+    fn database_name(&self) -> &str {
         &self.store.database
     }
 
     fn is_strict(&self) -> bool {
-        !self.facts.ignore && self.store.session(self.session).settings.strict
+        !self.info.ignore && self.store.session(self.session).settings.strict
     }
 }

@@ -7,72 +7,74 @@ use rowlock_model::{Row, Value};
 
 use super::handler::Handler;
 use crate::errors;
-use crate::lock::{Mode, OnBusy, Refused, Span};
-use crate::storage::journal::Entry;
+use crate::lock::{LockError, LockKind, LockWaitPolicy, Mode};
+use crate::storage::journal::JournalEntry;
 use crate::storage::key::{Key, Pos};
-use crate::storage::layout::Shape;
-use crate::storage::write::{Obstacle, Progress};
+use crate::storage::layout::TableLayout;
+use crate::storage::write::{WriteError, WriteProgress};
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop};
-use rowlock_sql_mysql_sqlite::plan::program::{Event, Firing};
+use rowlock_sql_mysql_sqlite::plan::program::{Event, TriggerTiming};
 use rowlock_sql_mysql_sqlite::plan::{Upsert, UpsertTarget};
 
 impl Handler<'_> {
     /// A new row with its hidden columns, and its automatic number filled in.
-    pub(crate) fn complete(
+    pub(crate) fn fill_generated_values(
         &mut self,
-        shape: &Shape,
+        layout: &TableLayout,
         row: &NewRow,
     ) -> Result<(Row, Option<i64>), Stop> {
         let mut values = row.values.clone();
         let mut number = None;
-        if let Some(column) = shape.table.auto_increment() {
-            let asked = match &values[column] {
+        if let Some(column) = layout.table.auto_increment() {
+            let explicit_value = match &values[column] {
                 Value::Null | Value::Int(0) => None,
                 Value::Int(i) => Some(*i),
                 _ => Some(0),
             };
-            let mut numbers = self.run.numbers;
-            numbers.take_back();
-            match asked {
+            let mut auto_increment = self.journal.auto_increment;
+            auto_increment.reclaim_unused();
+            match explicit_value {
                 None => {
-                    if let Some(count) = numbers.missing() {
-                        let first = self.store.next_number(shape.table.id);
-                        self.store.set_next_number(shape.table.id, first + count);
-                        numbers.reserve(first, count);
+                    if let Some(count) = auto_increment.count_to_reserve() {
+                        let first = self.store.next_auto_increment(layout.table.id);
+                        self.store
+                            .set_next_auto_increment(layout.table.id, first + count);
+                        auto_increment.reserve(first, count);
                     }
-                    number = Some(numbers.draw());
+                    number = Some(auto_increment.next_value());
                     values[column] = number.map_or(Value::Null, Value::Int);
                 }
-                Some(asked) => {
-                    numbers.pass(asked);
-                    if asked >= self.store.next_number(shape.table.id) {
-                        self.store.set_next_number(shape.table.id, asked + 1);
+                Some(explicit_value) => {
+                    auto_increment.skip_past(explicit_value);
+                    if explicit_value >= self.store.next_auto_increment(layout.table.id) {
+                        self.store
+                            .set_next_auto_increment(layout.table.id, explicit_value + 1);
                     }
                 }
             }
-            self.run.numbers = numbers;
+            self.journal.auto_increment = auto_increment;
         }
-        if shape.hidden_key {
-            values.push(Value::Int(self.store.draw_row_number(shape.table.id)));
+        if layout.hidden_key {
+            values.push(Value::Int(self.store.allocate_row_id(layout.table.id)));
         }
         Ok((values.into(), number))
     }
 
     /// Inserts a row, or gives what became of it before.
-    pub(crate) fn insert_once(
+    pub(crate) fn insert_journaled(
         &mut self,
-        shape: &Rc<Shape>,
+        layout: &Rc<TableLayout>,
         row: &Row,
         or: Option<ConflictAction>,
         upserts: &[Upsert],
-    ) -> Result<Entry, Stop> {
-        if let Some(entry) = self.run.replay() {
+    ) -> Result<JournalEntry, Stop> {
+        if let Some(entry) = self.journal.replay() {
             return Ok(entry);
         }
-        self.pause_before_insert(shape, row)?;
-        let entry = self.insert_live(shape, row, or, upserts)?;
-        self.run.record(entry.clone());
+        self.pause_before_insert(layout, row)?;
+        let entry = self.insert_live(layout, row, or, upserts)?;
+        self.journal.record(entry.clone());
         Ok(entry)
     }
 
@@ -80,33 +82,33 @@ impl Handler<'_> {
     pub(crate) fn replace_with_triggers(
         &mut self,
         table: &Arc<Table>,
-        shape: &Rc<Shape>,
+        layout: &Rc<TableLayout>,
         row: &Row,
-    ) -> Result<Entry, Stop> {
-        const IN_THE_WAY: [Upsert; 1] = [Upsert {
+    ) -> Result<JournalEntry, Stop> {
+        const ANY_CONFLICT: [Upsert; 1] = [Upsert {
             target: UpsertTarget::Any,
             set: None,
             filter: None,
         }];
         let mut replaced = 0;
         loop {
-            let entry = self.insert_once(shape, row, None, &IN_THE_WAY)?;
+            let entry = self.insert_journaled(layout, row, None, &ANY_CONFLICT)?;
             let (key, old) = match entry {
-                Entry::Inserted(3, _, Some(found)) => found,
-                Entry::Inserted(0, _, done) if replaced > 0 => {
-                    return Ok(Entry::Inserted(1, replaced, done));
+                JournalEntry::Inserted(3, _, Some(found)) => found,
+                JournalEntry::Inserted(0, _, done) if replaced > 0 => {
+                    return Ok(JournalEntry::Inserted(1, replaced, done));
                 }
                 other => return Ok(other),
             };
-            let old = self.stored(table.columns.len(), key, &old);
-            let firing = |before| Firing {
+            let old = self.stored_row(table.columns.len(), key, &old);
+            let firing = |before| TriggerTiming {
                 before,
                 event: Event::Delete,
             };
             self.fire_triggers(table, firing(true), Some(&old.values), None)?;
-            if self.run.replay().is_none() {
-                let gone = self.delete_live(shape, &old, false)?;
-                self.run.record(gone);
+            if self.journal.replay().is_none() {
+                let deleted = self.delete_live(layout, &old, false)?;
+                self.journal.record(deleted);
             }
             self.fire_triggers(table, firing(false), Some(&old.values), None)?;
             replaced += 1;
@@ -114,10 +116,10 @@ impl Handler<'_> {
     }
 
     /// Whether a table has triggers for rows that are deleted.
-    pub(crate) fn fires_on_delete(&self, table: &Table) -> bool {
+    pub(crate) fn has_delete_triggers(&self, table: &Table) -> bool {
         let fires = |before| {
             let event = Event::Delete;
-            let firing = Firing { before, event };
+            let firing = TriggerTiming { before, event };
             !self.store.schema().triggers(&table.name, firing).is_empty()
         };
         fires(true) || fires(false)
@@ -125,11 +127,11 @@ impl Handler<'_> {
 
     pub(crate) fn insert_live(
         &mut self,
-        shape: &Rc<Shape>,
+        layout: &Rc<TableLayout>,
         row: &Row,
         or: Option<ConflictAction>,
         upserts: &[Upsert],
-    ) -> Result<Entry, Stop> {
+    ) -> Result<JournalEntry, Stop> {
         let replaces = or == Some(ConflictAction::Replace);
         let check = if replaces || !upserts.is_empty() {
             Mode::X
@@ -137,82 +139,94 @@ impl Handler<'_> {
             Mode::S
         };
         loop {
-            let mut progress = std::mem::take(&mut self.run.progress);
+            let mut progress = std::mem::take(&mut self.journal.progress);
             // Deleting the row in the way may wait as well.
             let result = if let Some(at) = progress.replacing.take() {
-                Err(Obstacle::Duplicate(at, Key([].into())))
+                Err(WriteError::Duplicate(at, Key([].into())))
             } else {
                 let result = self
                     .store
-                    .insert_row(self.session, shape, row, check, &mut progress);
-                if matches!(result, Err(Obstacle::Refused(Refused::Wait))) {
-                    self.run.progress = progress;
-                    return Err(self.refused(Refused::Wait));
+                    .insert_row(self.session, layout, row, check, &mut progress);
+                if matches!(result, Err(WriteError::Lock(LockError::Wait))) {
+                    self.journal.progress = progress;
+                    return Err(self.lock_error_to_stop(LockError::Wait));
                 }
-                progress = Progress::default();
+                progress = WriteProgress::default();
                 result
             };
             match result {
                 Ok(()) => {
-                    let key = shape.key(shape.clustered(), row);
-                    let replaced = self.run.replaced;
+                    let key = layout.key(layout.clustered(), row);
+                    let replaced = self.journal.replaced;
                     let kind = u8::from(replaced > 0);
-                    return Ok(Entry::Inserted(kind, replaced, Some((key, row.clone()))));
+                    return Ok(JournalEntry::Inserted(
+                        kind,
+                        replaced,
+                        Some((key, row.clone())),
+                    ));
                 }
-                Err(Obstacle::Duplicate(at, _))
-                    if replaces && self.replaces_in_place(shape, at) =>
+                Err(WriteError::Duplicate(at, _))
+                    if replaces && self.replaces_in_place(layout, at) =>
                 {
-                    return self.replace_in_place(shape, at, row, progress);
+                    return self.replace_in_place(layout, at, row, progress);
                 }
-                Err(Obstacle::Duplicate(at, _)) if replaces => {
-                    self.replace(shape, at, row, progress)?;
-                    self.run.replaced += 1;
+                Err(WriteError::Duplicate(at, _)) if replaces => {
+                    self.delete_conflicting_row(layout, at, row, progress)?;
+                    self.journal.replaced += 1;
                 }
-                Err(Obstacle::Duplicate(at, key)) => {
-                    let declared = shape.indexes[at].declared;
+                Err(WriteError::Duplicate(at, key)) => {
+                    let declared = layout.indexes[at].declared;
                     let clause = upserts.iter().position(|u| u.target.handles(declared));
                     if let Some(clause) = clause {
-                        return self.row_in_the_way(shape, at, key, clause);
+                        return self.upsert_conflict(layout, at, key, clause);
                     }
                     if or == Some(ConflictAction::Ignore) {
-                        let error = self.duplicate(shape, at, row);
-                        self.run.warnings.push((1062, error.message.to_string()));
-                        return Ok(Entry::Inserted(2, 0, None));
+                        let error = self.duplicate_error(layout, at, row);
+                        self.journal
+                            .warnings
+                            .push((1062, error.message.to_string()));
+                        return Ok(JournalEntry::Inserted(2, 0, None));
                     }
-                    return Err(self.duplicate(shape, at, row).into());
+                    return Err(self.duplicate_error(layout, at, row).into());
                 }
-                Err(Obstacle::ForeignKey(error)) if or == Some(ConflictAction::Ignore) => {
+                Err(WriteError::ForeignKey(error)) if or == Some(ConflictAction::Ignore) => {
                     let error = errors::foreign_key(error.is_child, &error.constraint);
-                    self.run.warnings.push((1452, error.message.to_string()));
-                    return Ok(Entry::Inserted(2, 0, None));
+                    self.journal
+                        .warnings
+                        .push((1452, error.message.to_string()));
+                    return Ok(JournalEntry::Inserted(2, 0, None));
                 }
-                Err(other) => return Err(self.obstacle(other, shape, row)),
+                Err(other) => return Err(self.write_error_to_stop(other, layout, row)),
             }
         }
     }
 
     /// Whether `REPLACE` changes the row in the way in place: no later unique index could have another
     /// duplicate, and nothing hangs on the row's deletion.
-    fn replaces_in_place(&self, shape: &Shape, at: usize) -> bool {
-        let last = shape.indexes.iter().rposition(|index| index.unique);
+    fn replaces_in_place(&self, layout: &TableLayout, at: usize) -> bool {
+        let last = layout.indexes.iter().rposition(|index| index.unique);
         last == Some(at)
-            && (self.store.flavour.replaces_parents_in_place()
-                || self.store.schema().children(&shape.table.name).is_empty())
+            && (self.store.flavor.replaces_parents_in_place()
+                || self
+                    .store
+                    .schema()
+                    .child_tables(&layout.table.name)
+                    .is_empty())
     }
 
     /// `REPLACE` in place: the row in the way gets the new values.
     fn replace_in_place(
         &mut self,
-        shape: &Rc<Shape>,
+        layout: &Rc<TableLayout>,
         at: usize,
         row: &Row,
-        mut progress: Progress,
-    ) -> Result<Entry, Stop> {
-        let Some((key, found)) = self.equal_row(shape, at, row) else {
-            return Ok(Entry::Inserted(2, 0, None));
+        mut progress: WriteProgress,
+    ) -> Result<JournalEntry, Stop> {
+        let Some((key, found)) = self.find_conflicting_row(layout, at, row) else {
+            return Ok(JournalEntry::Inserted(2, 0, None));
         };
-        self.lock_in_the_way(shape, at, &key)?;
-        let clustered = shape.clustered().id;
+        self.lock_conflicting_row(layout, at, &key)?;
+        let clustered = layout.clustered().id;
         let old = match self.store.records(clustered).get(&key) {
             Some(record) if progress.written => {
                 let before = record.older.first().unwrap_or(&record.newest);
@@ -224,81 +238,96 @@ impl Handler<'_> {
         if changes {
             let result = self
                 .store
-                .update_row(self.session, shape, &old, row, &mut progress);
-            if matches!(result, Err(Obstacle::Refused(Refused::Wait))) {
+                .update_row(self.session, layout, &old, row, &mut progress);
+            if matches!(result, Err(WriteError::Lock(LockError::Wait))) {
                 progress.replacing = Some(at);
-                self.run.progress = progress;
-                return Err(self.refused(Refused::Wait));
+                self.journal.progress = progress;
+                return Err(self.lock_error_to_stop(LockError::Wait));
             }
             if let Err(other) = result {
-                return Err(self.obstacle(other, shape, row));
+                return Err(self.write_error_to_stop(other, layout, row));
             }
         }
-        let key = shape.key(shape.clustered(), row);
-        let replaced = self.run.replaced + u64::from(changes);
-        Ok(Entry::Inserted(1, replaced, Some((key, row.clone()))))
+        let key = layout.key(layout.clustered(), row);
+        let replaced = self.journal.replaced + u64::from(changes);
+        Ok(JournalEntry::Inserted(
+            1,
+            replaced,
+            Some((key, row.clone())),
+        ))
     }
 
     /// `REPLACE`: deletes the row that has the same key in an index.
-    fn replace(
+    fn delete_conflicting_row(
         &mut self,
-        shape: &Rc<Shape>,
+        layout: &Rc<TableLayout>,
         at: usize,
         row: &Row,
-        mut progress: Progress,
+        mut progress: WriteProgress,
     ) -> Result<(), Stop> {
-        let Some((key, old)) = self.equal_row(shape, at, row) else {
+        let Some((key, old)) = self.find_conflicting_row(layout, at, row) else {
             return Ok(());
         };
-        self.lock_in_the_way(shape, at, &key)?;
+        self.lock_conflicting_row(layout, at, &key)?;
         let result = self
             .store
-            .delete_row(self.session, shape, &old, Some(row), &mut progress);
+            .delete_row(self.session, layout, &old, Some(row), &mut progress);
         match result {
             Ok(()) => Ok(()),
-            Err(Obstacle::Refused(Refused::Wait)) => {
+            Err(WriteError::Lock(LockError::Wait)) => {
                 progress.replacing = Some(at);
-                self.run.progress = progress;
-                Err(self.refused(Refused::Wait))
+                self.journal.progress = progress;
+                Err(self.lock_error_to_stop(LockError::Wait))
             }
-            Err(other) => Err(self.obstacle(other, shape, &old)),
+            Err(other) => Err(self.write_error_to_stop(other, layout, &old)),
         }
     }
 
     /// The row that has the same declared key in an index.
-    fn equal_row(&mut self, shape: &Shape, at: usize, row: &Row) -> Option<(Key, Row)> {
-        let index = &shape.indexes[at];
-        let wanted = shape.key(index, row);
-        let wanted = index.declared_parts(&wanted).to_vec();
-        let first = Key(wanted.clone().into());
+    fn find_conflicting_row(
+        &mut self,
+        layout: &TableLayout,
+        at: usize,
+        row: &Row,
+    ) -> Option<(Key, Row)> {
+        let index = &layout.indexes[at];
+        let search_key = layout.key(index, row);
+        let search_key = index.declared_fields(&search_key).to_vec();
+        let first = Key(search_key.clone().into());
         let records = self.store.records(index.id);
         let mut in_index = records.iter_from(&first);
         // The row of a delete that waited is marked already, its record in this index may be not.
-        let found = in_index
-            .find(|(key, record)| key.starts_with(&wanted) && (at == 0 || !record.newest.deleted));
+        let found = in_index.find(|(key, record)| {
+            key.starts_with(&search_key) && (at == 0 || !record.newest.deleted)
+        });
         let key = found.map(|(key, r)| r.row_key.clone().unwrap_or_else(|| key.clone()))?;
         drop(in_index);
-        let record = self.store.record(shape.clustered().id, &key)?;
+        let record = self.store.record(layout.clustered().id, &key)?;
         Some((key, record.newest.row.clone()))
     }
 
     /// The duplicate is read as `SELECT .. FOR UPDATE` by its unique key would.
-    fn lock_in_the_way(&mut self, shape: &Shape, at: usize, key: &Key) -> Result<(), Stop> {
-        let clustered = shape.clustered();
+    fn lock_conflicting_row(
+        &mut self,
+        layout: &TableLayout,
+        at: usize,
+        key: &Key,
+    ) -> Result<(), Stop> {
+        let clustered = layout.clustered();
         let _ = at;
         let pos = Pos::Record(key.clone());
-        let (mode, span) = (Mode::X, Span::Record);
+        let (mode, kind) = (Mode::X, LockKind::Record);
         let locked = self.store.lock_record(
             self.session,
-            shape,
+            layout,
             clustered,
             &pos,
             mode,
-            span,
-            OnBusy::Wait,
+            kind,
+            LockWaitPolicy::Wait,
         );
-        if let Err(refused) = locked {
-            return Err(self.refused(refused));
+        if let Err(lock_error) = locked {
+            return Err(self.lock_error_to_stop(lock_error));
         }
         let changed = self
             .store
@@ -306,20 +335,24 @@ impl Handler<'_> {
             .get(key)
             .is_some_and(|r| self.store.is_changed_since_view(self.session, r));
         if changed {
-            return Err(errors::record_changed(&shape.table.name).into());
+            return Err(errors::record_changed(&layout.table.name).into());
         }
         Ok(())
     }
 
-    fn row_in_the_way(
+    fn upsert_conflict(
         &mut self,
-        shape: &Shape,
+        layout: &TableLayout,
         at: usize,
         key: Key,
         clause: usize,
-    ) -> Result<Entry, Stop> {
-        self.lock_in_the_way(shape, at, &key)?;
-        let row = self.store.newest_row(shape, &key);
-        Ok(Entry::Inserted(3, clause as u64, row.map(|row| (key, row))))
+    ) -> Result<JournalEntry, Stop> {
+        self.lock_conflicting_row(layout, at, &key)?;
+        let row = self.store.newest_row(layout, &key);
+        Ok(JournalEntry::Inserted(
+            3,
+            clause as u64,
+            row.map(|row| (key, row)),
+        ))
     }
 }

@@ -4,24 +4,24 @@
 
 use rowlock_model::Value;
 
-use crate::storage::key::{Key, Part};
-use crate::storage::layout::Shape;
+use crate::storage::key::{Key, KeyField};
+use crate::storage::layout::TableLayout;
 use rowlock_sql_mysql_sqlite::exec::storage::StoredRow;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 /// The place of a row.
-pub(crate) fn of_row(shape: &Shape, row: &StoredRow<Key>) -> Vec<u8> {
+pub(crate) fn encode_row_ref(layout: &TableLayout, row: &StoredRow<Key>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    if shape.hidden_key {
+    if layout.hidden_key {
         for part in row.id.0.iter() {
-            if let Part::Int(number) = part {
+            if let KeyField::Int(number) = part {
                 bytes.extend(number.to_be_bytes());
             }
         }
         return bytes;
     }
-    for column in &shape.indexes[0].columns {
-        let ty = shape.table.columns.get(*column).map(|column| &column.ty);
+    for column in &layout.indexes[0].columns {
+        let ty = layout.table.columns.get(*column).map(|column| &column.ty);
         let Some(value) = row.values.get(*column) else {
             continue;
         };
@@ -32,9 +32,9 @@ pub(crate) fn of_row(shape: &Shape, row: &StoredRow<Key>) -> Vec<u8> {
                 let filled = format!("{text:size$}");
                 bytes.extend(filled.as_bytes());
             }
-            (Value::Text(text), _) => of_variable(text.as_bytes(), &mut bytes),
+            (Value::Text(text), _) => encode_variable_length(text.as_bytes(), &mut bytes),
             (Value::Bytes(text), Some(DeclaredType::Binary(_))) => bytes.extend(text.iter()),
-            (Value::Bytes(text), _) => of_variable(text, &mut bytes),
+            (Value::Bytes(text), _) => encode_variable_length(text, &mut bytes),
             (Value::Date(days), _) => bytes.extend((i64::from(*days) ^ i64::MIN).to_be_bytes()),
             (Value::Time(at) | Value::Timestamp(at) | Value::TimestampTz(at), _) => {
                 bytes.extend((at ^ i64::MIN).to_be_bytes());
@@ -46,7 +46,7 @@ pub(crate) fn of_row(shape: &Shape, row: &StoredRow<Key>) -> Vec<u8> {
     bytes
 }
 
-fn of_variable(text: &[u8], bytes: &mut Vec<u8>) {
+fn encode_variable_length(text: &[u8], bytes: &mut Vec<u8>) {
     let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
     bytes.extend(length.to_le_bytes());
     bytes.extend(text);

@@ -4,26 +4,31 @@
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Value};
 
-use crate::lock::pause::Passed;
-use crate::lock::{Granted, Mode, OnBusy, Refused, Span};
+use crate::lock::pause::PauseTaken;
+use crate::lock::{LockError, LockGrant, LockKind, LockWaitPolicy, Mode};
 use crate::optimizer::range::KeyRange;
 use crate::storage::key::{Key, Pos};
 use crate::storage::records::Record;
-use crate::storage::scan::{Cursor, Found, Plan, ScanStop, Step, Taken};
+use crate::storage::scan::{AcquiredLock, Cursor, ScanPlan, ScanStop, ScannedRow, VisitOutcome};
 use crate::storage::store::Store;
 
 impl Store {
     /// A semi-consistent read of a record that somebody has locked.
-    pub(crate) fn show_committed(&mut self, plan: &Plan, range: &KeyRange, key: &Key) -> Step {
-        let record = self.records(plan.index_shape().id).get(key);
+    pub(crate) fn read_semi_consistent(
+        &mut self,
+        plan: &ScanPlan,
+        range: &KeyRange,
+        key: &Key,
+    ) -> VisitOutcome {
+        let record = self.records(plan.index_layout().id).get(key);
         let committed = record.and_then(Record::committed);
         let Some(version) = committed.filter(|v| !v.deleted) else {
-            return Step::Next;
+            return VisitOutcome::Next;
         };
-        if range.is_past(key, plan.reverse_in(range)) {
-            return Step::RangeEnds;
+        if range.is_past(key, plan.is_reverse(range)) {
+            return VisitOutcome::RangeEnds;
         }
-        Step::Row(Found {
+        VisitOutcome::Row(ScannedRow {
             key: key.clone(),
             row: version.row.clone(),
             tentative: true,
@@ -31,75 +36,75 @@ impl Store {
     }
 
     /// The row of a secondary record that is locked.
-    pub(crate) fn look_up(
+    pub(crate) fn look_up_row(
         &mut self,
         session: SessionId,
-        plan: &Plan,
+        plan: &ScanPlan,
         cursor: &mut Cursor,
         record: &Record,
         mode: Mode,
-    ) -> Result<Option<Found>, ScanStop> {
-        let shape = &plan.shape;
+    ) -> Result<Option<ScannedRow>, ScanStop> {
+        let layout = &plan.layout;
         let Some(key) = record.row_key.clone() else {
             return Ok(None);
         };
         if !plan.lookup {
-            let width = shape.table.columns.len() + usize::from(shape.hidden_key);
+            let width = layout.table.columns.len() + usize::from(layout.hidden_key);
             let mut row = vec![Value::Null; width];
             for (column, value) in plan
-                .index_shape()
+                .index_layout()
                 .columns
                 .iter()
                 .zip(record.newest.row.iter())
             {
                 row[*column] = value.clone();
             }
-            return Ok(Some(Found {
+            return Ok(Some(ScannedRow {
                 key,
                 row: row.into(),
                 tentative: false,
             }));
         }
-        let clustered = shape.clustered();
+        let clustered = layout.clustered();
         let pos = Pos::Record(key.clone());
         self.pause_before_row(session, plan, cursor, &pos, mode)?;
         match self.lock_record(
             session,
-            shape,
+            layout,
             clustered,
             &pos,
             mode,
-            Span::Record,
-            plan.busy,
+            LockKind::Record,
+            plan.wait_policy,
         ) {
-            Ok(Granted::Held) => {}
-            Ok(Granted::New) => cursor.taken.push(Taken {
+            Ok(LockGrant::AlreadyHeld) => {}
+            Ok(LockGrant::New) => cursor.acquired.push(AcquiredLock {
                 index: clustered.id,
                 pos,
                 mode,
-                span: Span::Record,
+                span: LockKind::Record,
             }),
-            Err(Refused::Busy) if plan.busy == OnBusy::Skip => {
+            Err(LockError::Busy) if plan.wait_policy == LockWaitPolicy::Skip => {
                 self.trace_skipped(session, plan, clustered.id, &key);
                 return Ok(None);
             }
-            Err(refused) => {
+            Err(lock_error) => {
                 // A record that was waited for stays locked.
-                cursor.passed = Passed::Place;
-                return Err(refused.into());
+                cursor.pause_taken = PauseTaken::Position;
+                return Err(lock_error.into());
             }
         }
         let Some(row) = self.record(clustered.id, &key).cloned() else {
             return Ok(None);
         };
         if self.is_changed_since_view(session, &row) {
-            return Err(ScanStop::Changed);
+            return Err(ScanStop::RecordChanged);
         }
         if row.newest.deleted {
-            self.give_back(session, plan, cursor);
+            self.release_unmatched(session, plan, cursor);
             return Ok(None);
         }
-        Ok(Some(Found {
+        Ok(Some(ScannedRow {
             key,
             row: row.newest.row,
             tentative: false,
@@ -108,64 +113,64 @@ impl Store {
 
     /// Looks at one place without locking: the version that the read view sees, or the newest one
     /// at READ UNCOMMITTED.
-    pub(crate) fn look_consistently(
+    pub(crate) fn read_consistent(
         &mut self,
         session: SessionId,
-        plan: &Plan,
+        plan: &ScanPlan,
         range: &KeyRange,
         pos: &Pos,
-    ) -> Step {
-        let index = plan.index_shape();
+    ) -> VisitOutcome {
+        let index = plan.index_layout();
         let dirty = self.trx(session).level == Isolation::ReadUncommitted;
         // What a read view sees does not change any more, once it is there.
-        let settled = !dirty && self.trx(session).keeps_view;
+        let is_view_fixed = !dirty && self.trx(session).keeps_view;
         if dirty {
-            rowlock_engine::uncommitted::see();
+            rowlock_engine::uncommitted::mark_observed();
             self.reads_newest(index.id, pos);
-        } else if !settled {
-            self.reads(index.id, pos);
+        } else if !is_view_fixed {
+            self.reads_committed(index.id, pos);
         }
         let Pos::Record(key) = pos else {
-            return if plan.reverse_in(range) {
-                Step::Next
+            return if plan.is_reverse(range) {
+                VisitOutcome::Next
             } else {
-                Step::RangeEnds
+                VisitOutcome::RangeEnds
             };
         };
-        if range.is_past(key, plan.reverse_in(range)) {
-            return Step::RangeEnds;
+        if range.is_past(key, plan.is_reverse(range)) {
+            return VisitOutcome::RangeEnds;
         }
         let row_key = match self.records(index.id).get(key) {
             Some(record) if !plan.is_clustered() => record.row_key.clone(),
             _ => Some(key.clone()),
         };
         let Some(row_key) = row_key else {
-            return Step::Next;
+            return VisitOutcome::Next;
         };
-        let clustered = plan.shape.clustered().id;
+        let clustered = plan.layout.clustered().id;
         let here = Pos::Record(row_key.clone());
         if dirty {
             self.reads_newest(clustered, &here);
-        } else if !settled {
-            self.reads(clustered, &here);
+        } else if !is_view_fixed {
+            self.reads_committed(clustered, &here);
         }
         let view = self.trx(session).view.unwrap_or(u64::MAX);
         let record = self.records(clustered).get(&row_key);
-        let seen = record.and_then(|record| {
+        let visible = record.and_then(|record| {
             if dirty {
                 Some(&record.newest)
             } else {
-                record.seen(session, view)
+                record.visible_version(session, view)
             }
         });
-        let Some(version) = seen.filter(|v| !v.deleted) else {
-            return Step::Next;
+        let Some(version) = visible.filter(|v| !v.deleted) else {
+            return VisitOutcome::Next;
         };
         // A secondary record that belongs to another version of the row is passed over.
-        if !plan.is_clustered() && plan.shape.key(index, &version.row) != *key {
-            return Step::Next;
+        if !plan.is_clustered() && plan.layout.key(index, &version.row) != *key {
+            return VisitOutcome::Next;
         }
-        Step::Row(Found {
+        VisitOutcome::Row(ScannedRow {
             key: row_key,
             row: version.row.clone(),
             tentative: false,

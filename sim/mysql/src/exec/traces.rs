@@ -5,56 +5,59 @@
 
 use std::rc::Rc;
 
-use rowlock_engine::trace::{Condition, Search, Sees, Trace};
+use rowlock_engine::trace::{ScanPredicate, ScanVisibility, TraceEvent, TracedScan};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Row};
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 use rowlock_sql_mysql_sqlite::exec::storage::StoredRow;
 
 use super::handler::Handler;
-use crate::lock::OnBusy;
+use crate::lock::LockWaitPolicy;
 use crate::optimizer::range::KeyRange;
-use crate::storage::journal::Scanning;
+use crate::storage::journal::ScanState;
 use crate::storage::key::{Key, Pos};
 use crate::storage::layout::IndexId;
-use crate::storage::scan::{At, Plan};
+use crate::storage::scan::{CursorPosition, ScanPlan};
 use crate::storage::store::Store;
 
-impl Scanning {
+impl ScanState {
     /// Whether it would still come to a row with these values.
     fn has_ahead(&self, row: &Row) -> bool {
-        let Scanning { plan, cursor, .. } = self;
-        let key = plan.shape.key(plan.index_shape(), row);
-        if !self.parts.is_empty() {
-            return self.found.contains(&key) || self.parts.iter().any(|part| part.has_ahead(row));
+        let ScanState { plan, cursor, .. } = self;
+        let key = plan.layout.key(plan.index_layout(), row);
+        if !self.merge_scans.is_empty() {
+            return self.merged_keys.contains(&key)
+                || self.merge_scans.iter().any(|part| part.has_ahead(row));
         }
         let has = |range: &KeyRange| !range.is_past(&key, false) && !range.is_past(&key, true);
         let [range, later @ ..] = &plan.ranges[cursor.range..] else {
             return false;
         };
         let is_beyond = |pos: &Pos| match pos {
-            Pos::Record(at) => key != *at && (key < *at) == plan.reverse_in(range),
-            Pos::Supremum => plan.reverse_in(range),
+            Pos::Record(at) => key != *at && (key < *at) == plan.is_reverse(range),
+            Pos::Supremum => plan.is_reverse(range),
         };
         let is_ahead = match &cursor.at {
-            At::Start => true,
-            At::On(pos) => is_beyond(pos) || matches!(pos, Pos::Record(at) if *at == key),
-            At::Behind(pos) => is_beyond(pos),
-            At::End => false,
+            CursorPosition::Start => true,
+            CursorPosition::On(pos) => {
+                is_beyond(pos) || matches!(pos, Pos::Record(at) if *at == key)
+            }
+            CursorPosition::After(pos) => is_beyond(pos),
+            CursorPosition::End => false,
         };
         (is_ahead && has(range)) || later.iter().any(has)
     }
 
     /// The version that a row stands for which it has given.
-    fn image_of(&self, row: &StoredRow<Key>) -> &Row {
-        let given = self.given.iter().rfind(|found| found.key == row.id);
-        &given.expect("what is read was given").row
+    fn row_image(&self, row: &StoredRow<Key>) -> &Row {
+        let returned = self.returned_rows.iter().rfind(|found| found.key == row.id);
+        &returned.expect("what is read was given").row
     }
 
     /// All that [`has_ahead`](Self::has_ahead) follows from.
     fn position(&self) -> String {
-        let Scanning { plan, cursor, .. } = self;
-        let parts: Vec<String> = self.parts.iter().map(Scanning::position).collect();
+        let ScanState { plan, cursor, .. } = self;
+        let parts: Vec<String> = self.merge_scans.iter().map(ScanState::position).collect();
         let left = &plan.ranges[cursor.range..];
         format!(
             "{:?}",
@@ -63,7 +66,7 @@ impl Scanning {
                 plan.reverse,
                 left,
                 &cursor.at,
-                &self.found,
+                &self.merged_keys,
                 parts
             )
         )
@@ -75,31 +78,31 @@ impl Handler<'_> {
     pub(crate) fn trace_scan(
         &mut self,
         number: usize,
-        condition: Condition,
+        condition: ScanPredicate,
         read: &[StoredRow<Key>],
     ) {
-        let scan = &mut self.run.scans[number];
+        let scan = &mut self.journal.scans[number];
         let from = scan.traced.take();
         let to = Rc::new(scan.clone());
         scan.traced = Some(Rc::clone(&to));
         let plan = &to.plan;
-        let table = plan.shape.table.id.0;
+        let table = plan.layout.table.id.0;
         let mut conditions = vec![condition];
         if plan.lock.is_some() && !plan.lookup && !plan.is_clustered() {
             // It has read entries of the index, and no version of their rows.
-            let (shape, index) = (Rc::clone(&plan.shape), plan.index);
-            let key = move |row: &Row| shape.key(&shape.indexes[index], row);
-            let keys: Vec<Key> = read.iter().map(|row| key(to.image_of(row))).collect();
-            conditions.push(Condition::new(&format!("{keys:?}"), move |row| {
+            let (layout, index) = (Rc::clone(&plan.layout), plan.index);
+            let key = move |row: &Row| layout.key(&layout.indexes[index], row);
+            let keys: Vec<Key> = read.iter().map(|row| key(to.row_image(row))).collect();
+            conditions.push(ScanPredicate::new(&format!("{keys:?}"), move |row| {
                 keys.contains(&key(row)).then(Vec::new)
             }));
         } else {
             for row in read {
-                let row = Row::clone(to.image_of(row));
+                let row = Row::clone(to.row_image(row));
                 self.store
                     .world
                     .trace
-                    .push(self.session, Trace::Read { table, row });
+                    .push(self.session, TraceEvent::Read { table, row });
             }
         }
         let stretch = [from.as_ref(), Some(&to)].map(|scan| scan.map(|scan| scan.position()));
@@ -108,26 +111,26 @@ impl Handler<'_> {
         }
         let trx = self.store.trx(self.session);
         let sees = match (plan.lock, trx.view) {
-            (None, _) if trx.level == Isolation::ReadUncommitted => Sees::Everything,
-            (None, Some(view)) => Sees::Upto(view),
-            _ => Sees::Committed,
+            (None, _) if trx.level == Isolation::ReadUncommitted => ScanVisibility::Uncommitted,
+            (None, Some(view)) => ScanVisibility::UpTo(view),
+            _ => ScanVisibility::Committed,
         };
         for condition in conditions {
             let (from, to) = (from.clone(), Rc::clone(&to));
-            let search = Search {
+            let search = TracedScan {
                 table,
-                condition: condition.within(&format!("{stretch:?}"), move |row| {
+                predicate: condition.restrict(&format!("{stretch:?}"), move |row| {
                     from.as_ref().is_none_or(|from| from.has_ahead(row)) && !to.has_ahead(row)
                 }),
-                sees,
-                skips: plan.busy == OnBusy::Skip,
-                finds: !read.is_empty(),
+                visibility: sees,
+                skips_locked: plan.wait_policy == LockWaitPolicy::Skip,
+                found_row: !read.is_empty(),
                 rechecked: Vec::new(),
             };
             self.store
                 .world
                 .trace
-                .push(self.session, Trace::Search(search));
+                .push(self.session, TraceEvent::Scan(search));
         }
     }
 }
@@ -137,26 +140,26 @@ impl Store {
     pub(crate) fn trace_skipped(
         &mut self,
         session: SessionId,
-        plan: &Plan,
+        plan: &ScanPlan,
         index: IndexId,
         key: &Key,
     ) {
-        if !self.world.trace.wants_rows() {
+        if !self.world.trace.traces_rows() {
             return;
         }
         let entry = self.records(index).get(key);
         let key = entry
             .and_then(|entry| entry.row_key.as_ref())
             .unwrap_or(key);
-        let Some(record) = self.records(plan.shape.clustered().id).get(key) else {
+        let Some(record) = self.records(plan.layout.clustered().id).get(key) else {
             return;
         };
         let mut versions = record.committed().into_iter().chain(Some(&record.newest));
         if let Some(version) = versions.find(|version| !version.deleted) {
-            let (table, row) = (plan.shape.table.id.0, Row::clone(&version.row));
+            let (table, row) = (plan.layout.table.id.0, Row::clone(&version.row));
             self.world
                 .trace
-                .push(session, Trace::Skipped { table, row });
+                .push(session, TraceEvent::Skipped { table, row });
         }
     }
 
@@ -179,10 +182,10 @@ impl Store {
         let row = version.row.clone();
         self.world.trace.push(
             session,
-            Trace::Undone {
+            TraceEvent::Undone {
                 table: table.0,
                 row,
-                ended,
+                deleted: ended,
             },
         );
     }

@@ -3,9 +3,9 @@
 use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 
-use super::{Mode, RecordLock, RowWait, Span, TableMode, must_wait};
+use super::{LockKind, Mode, RecordLock, RowWait, TableMode, must_wait};
 use crate::storage::key::Pos;
-use crate::storage::layout::{IndexShape, Shape};
+use crate::storage::layout::{IndexLayout, TableLayout};
 use crate::storage::object::name;
 use crate::storage::records::Record;
 use crate::storage::store::Store;
@@ -13,7 +13,7 @@ use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// What to do when a lock is not to be had at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnBusy {
+pub enum LockWaitPolicy {
     /// Wait for it.
     Wait,
     /// Give up with an error (`NOWAIT`).
@@ -24,16 +24,16 @@ pub enum OnBusy {
 
 /// A request was granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Granted {
+pub enum LockGrant {
     /// What the transaction held already is enough.
-    Held,
+    AlreadyHeld,
     /// A lock was added: READ COMMITTED may give it back.
     New,
 }
 
 /// A request was not granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum LockError {
     /// It is queued, and the transaction waits.
     Wait,
     /// The lock is not to be had, and the caller did not want to wait.
@@ -46,7 +46,7 @@ impl Store {
     /// Locks a table for row locks of that mode.
     pub fn lock_table(&mut self, session: SessionId, table: TableId, mode: TableMode) {
         // Nobody else sees a temporary table.
-        if self.shape(table).table.temporary {
+        if self.layout(table).table.temporary {
             return;
         }
         let held = &self.trx(session).tables;
@@ -65,53 +65,61 @@ impl Store {
     pub fn lock_record(
         &mut self,
         session: SessionId,
-        shape: &Shape,
-        index: &IndexShape,
+        layout: &TableLayout,
+        index: &IndexLayout,
         pos: &Pos,
         mode: Mode,
-        span: Span,
-        busy: OnBusy,
-    ) -> Result<Granted, Refused> {
-        uncommitted::see();
-        if shape.table.temporary {
-            return Ok(Granted::Held);
+        kind: LockKind,
+        wait_policy: LockWaitPolicy,
+    ) -> Result<LockGrant, LockError> {
+        uncommitted::mark_observed();
+        if layout.table.temporary {
+            return Ok(LockGrant::AlreadyHeld);
         }
         // Also for who asks for the gap before it only.
-        let own = self.flavour.own_record_becomes_explicit();
-        self.make_explicit(session, shape, index, pos, own);
-        if span == Span::Record && self.holds_implicitly(session, index, pos) && !own {
-            return Ok(Granted::Held);
+        let own = self.flavor.own_record_becomes_explicit();
+        self.make_explicit(session, layout, index, pos, own);
+        if kind == LockKind::Record && self.holds_implicitly(session, index, pos) && !own {
+            return Ok(LockGrant::AlreadyHeld);
         }
         let supremum = pos.is_supremum();
-        let mut span = span;
+        let mut kind = kind;
         let queue = self.locks(index.id, pos);
         let mine = |l: &&RecordLock| l.owner == session;
         if queue
             .iter()
             .filter(mine)
-            .any(|l| l.covers(mode, span, supremum))
+            .any(|l| l.covers(mode, kind, supremum))
         {
-            return Ok(Granted::Held);
+            return Ok(LockGrant::AlreadyHeld);
         }
-        if span == Span::NextKey && !supremum {
+        if kind == LockKind::NextKey && !supremum {
             let queue = self.locks(index.id, pos);
             let record = queue
                 .iter()
                 .filter(mine)
-                .any(|l| l.covers(mode, Span::Record, false));
+                .any(|l| l.covers(mode, LockKind::Record, false));
             if record {
-                span = Span::Gap;
+                kind = LockKind::Gap;
                 let queue = self.locks(index.id, pos);
                 if queue
                     .iter()
                     .filter(mine)
-                    .any(|l| l.covers(mode, span, false))
+                    .any(|l| l.covers(mode, kind, false))
                 {
-                    return Ok(Granted::Held);
+                    return Ok(LockGrant::AlreadyHeld);
                 }
             }
         }
-        self.enqueue(session, shape.table.id, index, pos, mode, span, busy)
+        self.enqueue(
+            session,
+            layout.table.id,
+            index,
+            pos,
+            mode,
+            kind,
+            wait_policy,
+        )
     }
 
     /// Whether an insert before `pos` may go on: it waits for the gap locks of others. No lock is left
@@ -122,14 +130,14 @@ impl Store {
     pub fn lock_gap_for_insert(
         &mut self,
         session: SessionId,
-        shape: &Shape,
-        index: &IndexShape,
+        layout: &TableLayout,
+        index: &IndexLayout,
         pos: &Pos,
-    ) -> Result<(), Refused> {
-        if self.conflict(session, index, pos, Mode::X, Span::Insert) {
-            let (mode, span) = (Mode::X, Span::Insert);
-            let table = shape.table.id;
-            self.enqueue(session, table, index, pos, mode, span, OnBusy::Wait)?;
+    ) -> Result<(), LockError> {
+        if self.has_lock_conflict(session, index, pos, Mode::X, LockKind::InsertIntention) {
+            let (mode, kind) = (Mode::X, LockKind::InsertIntention);
+            let table = layout.table.id;
+            self.enqueue(session, table, index, pos, mode, kind, LockWaitPolicy::Wait)?;
         }
         Ok(())
     }
@@ -142,30 +150,30 @@ impl Store {
     pub fn lock_for_change(
         &mut self,
         session: SessionId,
-        shape: &Shape,
-        index: &IndexShape,
+        layout: &TableLayout,
+        index: &IndexLayout,
         pos: &Pos,
-    ) -> Result<(), Refused> {
-        self.make_explicit(session, shape, index, pos, false);
+    ) -> Result<(), LockError> {
+        self.make_explicit(session, layout, index, pos, false);
         let queue = self.locks(index.id, pos);
         let mine = |l: &&RecordLock| l.owner == session;
         if queue
             .iter()
             .filter(mine)
-            .any(|l| l.covers(Mode::X, Span::Record, false))
+            .any(|l| l.covers(Mode::X, LockKind::Record, false))
         {
             return Ok(());
         }
-        if self.conflict(session, index, pos, Mode::X, Span::Record) {
-            let (mode, span) = (Mode::X, Span::Record);
-            let table = shape.table.id;
-            self.enqueue(session, table, index, pos, mode, span, OnBusy::Wait)?;
+        if self.has_lock_conflict(session, index, pos, Mode::X, LockKind::Record) {
+            let (mode, kind) = (Mode::X, LockKind::Record);
+            let table = layout.table.id;
+            self.enqueue(session, table, index, pos, mode, kind, LockWaitPolicy::Wait)?;
         }
         Ok(())
     }
 
     /// Whether the session's transaction wrote the record and thereby holds it.
-    fn holds_implicitly(&mut self, session: SessionId, index: &IndexShape, pos: &Pos) -> bool {
+    fn holds_implicitly(&mut self, session: SessionId, index: &IndexLayout, pos: &Pos) -> bool {
         let Pos::Record(key) = pos else { return false };
         let record = self.record(index.id, key);
         record.is_some_and(|r| r.holder() == Some(session))
@@ -176,8 +184,8 @@ impl Store {
     fn make_explicit(
         &mut self,
         session: SessionId,
-        shape: &Shape,
-        index: &IndexShape,
+        layout: &TableLayout,
+        index: &IndexLayout,
         pos: &Pos,
         own: bool,
     ) {
@@ -188,7 +196,7 @@ impl Store {
         if holder == session && !own {
             return;
         }
-        self.hold_explicitly(holder, shape.table.id, index, pos);
+        self.hold_explicitly(holder, layout.table.id, index, pos);
     }
 
     /// Gives a transaction an exclusive lock on a record that it holds implicitly.
@@ -196,32 +204,34 @@ impl Store {
         &mut self,
         holder: SessionId,
         table: TableId,
-        index: &IndexShape,
+        index: &IndexLayout,
         pos: &Pos,
     ) {
         let queue = self.locks(index.id, pos);
-        let held = |l: &RecordLock| l.owner == holder && l.covers(Mode::X, Span::Record, false);
+        let held = |l: &RecordLock| l.owner == holder && l.covers(Mode::X, LockKind::Record, false);
         if !queue.iter().any(held) {
-            self.add_lock(holder, table, index, pos, Mode::X, Span::Record, false);
+            self.add_lock(holder, table, index, pos, Mode::X, LockKind::Record, false);
         }
     }
 
     /// Whether a request conflicts with somebody's lock, or with a request that came before.
-    fn conflict(
+    fn has_lock_conflict(
         &mut self,
         session: SessionId,
-        index: &IndexShape,
+        index: &IndexLayout,
         pos: &Pos,
         mode: Mode,
-        span: Span,
+        kind: LockKind,
     ) -> bool {
-        let passes = self.flavour.upgrade_passes_waiters();
+        let passes = self.flavor.upgrade_passes_waiters();
         let queue = self.locks(index.id, pos);
         let supremum = pos.is_supremum();
         let blocks = |other: &RecordLock| {
             other.owner != session
-                && must_wait(mode, span, supremum, other)
-                && !(passes && span != Span::Insert && waits_for(other, session, queue, supremum))
+                && must_wait(mode, kind, supremum, other)
+                && !(passes
+                    && kind != LockKind::InsertIntention
+                    && waits_for(other, session, queue, supremum))
         };
         queue.iter().any(blocks)
     }
@@ -231,20 +241,20 @@ impl Store {
         &mut self,
         session: SessionId,
         table: TableId,
-        index: &IndexShape,
+        index: &IndexLayout,
         pos: &Pos,
         mode: Mode,
-        span: Span,
-        busy: OnBusy,
-    ) -> Result<Granted, Refused> {
-        if !self.conflict(session, index, pos, mode, span) {
-            self.add_lock(session, table, index, pos, mode, span, false);
-            return Ok(Granted::New);
+        kind: LockKind,
+        wait_policy: LockWaitPolicy,
+    ) -> Result<LockGrant, LockError> {
+        if !self.has_lock_conflict(session, index, pos, mode, kind) {
+            self.add_lock(session, table, index, pos, mode, kind, false);
+            return Ok(LockGrant::New);
         }
-        if busy != OnBusy::Wait {
-            return Err(Refused::Busy);
+        if wait_policy != LockWaitPolicy::Wait {
+            return Err(LockError::Busy);
         }
-        self.add_lock(session, table, index, pos, mode, span, true);
+        self.add_lock(session, table, index, pos, mode, kind, true);
         self.world.footprint.write(name::row_wait(session));
         self.trx_mut(session).wait = Some(RowWait {
             table,
@@ -261,27 +271,27 @@ impl Store {
         &mut self,
         owner: SessionId,
         table: TableId,
-        index: &IndexShape,
+        index: &IndexLayout,
         pos: &Pos,
         mode: Mode,
-        span: Span,
+        kind: LockKind,
         waiting: bool,
     ) {
         // The end has a gap only; all that covers it is written as next-key.
-        let span = match span {
-            Span::Record | Span::Gap if pos.is_supremum() => Span::NextKey,
-            span => span,
+        let kind = match kind {
+            LockKind::Record | LockKind::Gap if pos.is_supremum() => LockKind::NextKey,
+            kind => kind,
         };
         self.queue_mut(index.id, pos).push(RecordLock {
             owner,
             mode,
-            span,
+            kind,
             waiting,
         });
-        self.world.footprint.write(name::held(owner));
-        let place = (table, index.id, pos.clone());
-        if !self.trx(owner).locks.contains(&place) {
-            self.trx_mut(owner).locks.push(place);
+        self.world.footprint.write(name::held_locks(owner));
+        let locked_position = (table, index.id, pos.clone());
+        if !self.trx(owner).locks.contains(&locked_position) {
+            self.trx_mut(owner).locks.push(locked_position);
         }
     }
 }
@@ -297,6 +307,6 @@ pub(super) fn waits_for(
         && queue.iter().any(|held| {
             held.owner == session
                 && !held.waiting
-                && must_wait(waiting.mode, waiting.span, supremum, held)
+                && must_wait(waiting.mode, waiting.kind, supremum, held)
         })
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use rowlock_model::schedule::SessionId;
 
 use super::acquire::waits_for;
-use super::{RecordLock, Refused, RowWait, must_wait};
-use crate::flavor::{Grants, TieBreak};
+use super::{LockError, RecordLock, RowWait, must_wait};
+use crate::flavor::{GrantOrder, TieBreak};
 use crate::storage::object::name;
 use crate::storage::store::Store;
 
@@ -16,8 +16,8 @@ impl Store {
         let Some(wait) = self.trx(session).wait.as_ref().filter(|w| !w.granted) else {
             return Vec::new();
         };
-        let passes = self.flavour.upgrade_passes_waiters();
-        let queue = self.record_locks(wait.index).at(&wait.pos);
+        let passes = self.flavor.upgrade_passes_waiters();
+        let queue = self.record_locks(wait.index).queue(&wait.pos);
         let end = wait.pos.is_supremum();
         let mine = |l: &RecordLock| l.owner == session && l.waiting;
         let Some(at) = queue.iter().position(mine) else {
@@ -27,7 +27,7 @@ impl Store {
         for (i, other) in queue.iter().enumerate() {
             let blocks = other.owner != session
                 && (i < at || !other.waiting)
-                && must_wait(queue[at].mode, queue[at].span, end, other)
+                && must_wait(queue[at].mode, queue[at].kind, end, other)
                 && !(passes && waits_for(other, session, queue, end));
             if blocks && !blockers.contains(&other.owner) {
                 blockers.push(other.owner);
@@ -37,27 +37,27 @@ impl Store {
     }
 
     /// The edges that the wait view of MariaDB shows: later requests of a queue are in it as well.
-    pub fn shown_blockers(&self, session: SessionId) -> Vec<SessionId> {
-        if self.flavour.grants() == Grants::ContentionAware {
+    pub fn reported_blockers(&self, session: SessionId) -> Vec<SessionId> {
+        if self.flavor.grant_order() == GrantOrder::ContentionAware {
             return self.row_blockers(session);
         }
         let Some(wait) = self.trx(session).wait.as_ref().filter(|w| !w.granted) else {
             return Vec::new();
         };
-        let queue = self.record_locks(wait.index).at(&wait.pos);
+        let queue = self.record_locks(wait.index).queue(&wait.pos);
         let end = wait.pos.is_supremum();
         let Some(mine) = queue.iter().find(|l| l.owner == session && l.waiting) else {
             return Vec::new();
         };
         let blocks = |other: &&RecordLock| {
-            other.owner != session && must_wait(mine.mode, mine.span, end, other)
+            other.owner != session && must_wait(mine.mode, mine.kind, end, other)
         };
         let owners: BTreeSet<SessionId> = queue.iter().filter(blocks).map(|l| l.owner).collect();
         owners.into_iter().collect()
     }
 
     /// How many transactions wait for this one, directly or through others.
-    pub(crate) fn waiters_of(&self, session: SessionId) -> usize {
+    pub(crate) fn transitive_waiter_count(&self, session: SessionId) -> usize {
         let mut seen = BTreeSet::from([session]);
         let mut todo = vec![session];
         while let Some(blocker) = todo.pop() {
@@ -89,7 +89,7 @@ impl Store {
     }
 
     /// Says that the step depends on for whom a session waits, and those for whom it does.
-    fn reads_waits_behind(&mut self, session: SessionId) {
+    fn reads_reachable_waits(&mut self, session: SessionId) {
         if !self.world.footprint.is_on() {
             return;
         }
@@ -106,17 +106,17 @@ impl Store {
     /// What a transaction weighs: its changes, and its lock structures, of which there is one for each
     /// table, and one for each index and kind of record lock.
     pub fn weight(&self, session: SessionId) -> usize {
-        self.trx(session).rows_modified() + self.lock_structs(session)
+        self.trx(session).rows_modified() + self.lock_struct_count(session)
     }
 
     /// The lock structures of a transaction.
-    pub fn lock_structs(&self, session: SessionId) -> usize {
+    pub fn lock_struct_count(&self, session: SessionId) -> usize {
         let trx = self.trx(session);
         let mut kinds = BTreeSet::new();
         for (_, index, pos) in &trx.locks {
-            for lock in self.record_locks(*index).at(pos) {
+            for lock in self.record_locks(*index).queue(pos) {
                 if lock.owner == session {
-                    kinds.insert((*index, lock.mode, lock.span, lock.waiting));
+                    kinds.insert((*index, lock.mode, lock.kind, lock.waiting));
                 }
             }
         }
@@ -124,17 +124,18 @@ impl Store {
     }
 
     /// A cycle through `session`: who waits for the next one, beginning with it.
-    fn cycle(&self, session: SessionId) -> Option<Vec<SessionId>> {
+    fn find_row_wait_cycle(&self, session: SessionId) -> Option<Vec<SessionId>> {
         let mut path = vec![session];
-        let mut dead = BTreeSet::new();
-        self.search(session, &mut path, &mut dead).then_some(path)
+        let mut exhausted = BTreeSet::new();
+        self.search_row_waits(session, &mut path, &mut exhausted)
+            .then_some(path)
     }
 
-    fn search(
+    fn search_row_waits(
         &self,
         goal: SessionId,
         path: &mut Vec<SessionId>,
-        dead: &mut BTreeSet<SessionId>,
+        exhausted: &mut BTreeSet<SessionId>,
     ) -> bool {
         let Some(last) = path.last() else {
             return false;
@@ -143,28 +144,28 @@ impl Store {
             if next == goal {
                 return true;
             }
-            if path.contains(&next) || dead.contains(&next) {
+            if path.contains(&next) || exhausted.contains(&next) {
                 continue;
             }
             path.push(next);
-            if self.search(goal, path, dead) {
+            if self.search_row_waits(goal, path, exhausted) {
                 return true;
             }
             path.pop();
-            dead.insert(next);
+            exhausted.insert(next);
         }
         false
     }
 
     /// Of the lightest, the one that closed the cycle; else the first or the last of the chain.
-    fn victim(&self, cycle: &[SessionId]) -> SessionId {
+    fn choose_victim(&self, cycle: &[SessionId]) -> SessionId {
         let weights: Vec<usize> = cycle.iter().map(|s| self.weight(*s)).collect();
         let least = weights.iter().min().copied().unwrap_or(0);
         if weights[0] == least {
             return cycle[0];
         }
         let mut lightest = (0..cycle.len()).filter(|i| weights[*i] == least);
-        let at = match self.flavour.tie_break() {
+        let at = match self.flavor.tie_break() {
             TieBreak::First => lightest.next(),
             TieBreak::Last => lightest.next_back(),
         };
@@ -173,22 +174,22 @@ impl Store {
 
     /// A transaction begins to wait: as long as that closes a cycle, somebody dies. Whoever waited goes on
     /// from its last finished step, even if the victim's locks were all that was in the way.
-    pub(super) fn resolve_deadlocks(&mut self, session: SessionId) -> Refused {
-        self.reads_waits_behind(session);
+    pub(super) fn resolve_deadlocks(&mut self, session: SessionId) -> LockError {
+        self.reads_reachable_waits(session);
         while self.globals().detects_deadlocks
-            && let Some(cycle) = self.cycle(session)
+            && let Some(cycle) = self.find_row_wait_cycle(session)
         {
-            for weighed in &cycle {
-                self.world.footprint.read(name::held(*weighed));
+            for member in &cycle {
+                self.world.footprint.read(name::held_locks(*member));
             }
-            let victim = self.victim(&cycle);
-            self.lets_go_on(victim);
+            let victim = self.choose_victim(&cycle);
+            self.record_wakeup(victim);
             self.rollback(victim);
             if victim == session {
-                return Refused::Deadlock;
+                return LockError::Deadlock;
             }
-            self.trx_mut(victim).doomed = true;
+            self.trx_mut(victim).is_deadlock_victim = true;
         }
-        Refused::Wait
+        LockError::Wait
     }
 }

@@ -6,14 +6,14 @@
 //! the statements that wait.
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Reply};
+use rowlock_model::{DbError, QueryResult};
 
-use super::mdl::MetaMode;
-use crate::database::InnoDb;
+use super::mdl::MdlMode;
+use crate::database::MySql;
 use crate::errors;
-use crate::session::state::Waiting;
-use crate::session::statement::{Halt, metadata_halt};
-use crate::storage::journal::Run;
+use crate::session::state::WaitReason;
+use crate::session::statement::{Interrupt, mdl_error_to_interrupt};
+use crate::storage::journal::StatementJournal;
 use crate::storage::object::name;
 use crate::storage::store::Store;
 
@@ -26,47 +26,49 @@ const COMMIT: &str = "COMMIT\0";
 impl Store {
     /// The sessions whose statements run and are in the way of a lock of the whole server. On MariaDB
     /// those that only read are not.
-    pub(crate) fn in_way_of_read_lock(&self, session: SessionId) -> Vec<SessionId> {
-        let reads_count = !self.flavour.is_mariadb();
+    pub(crate) fn global_read_lock_blockers(&self, session: SessionId) -> Vec<SessionId> {
+        let reads_count = !self.flavor.is_mariadb();
         let runs = |other: &SessionId| {
-            let flight = self.session(*other).flight.as_ref();
-            let counts = |run: &Run| run.changes_tables || (run.reads_tables && reads_count);
-            *other != session && flight.is_some_and(|flight| counts(&flight.run))
+            let pending = self.session(*other).pending.as_ref();
+            let counts = |journal: &StatementJournal| {
+                journal.changes_tables || (journal.reads_tables && reads_count)
+            };
+            *other != session && pending.is_some_and(|pending| counts(&pending.journal))
         };
         self.sessions().filter(runs).collect()
     }
 
     /// Whether a session waits for tables that are in use.
-    fn waits_for_flush(&self) -> Option<SessionId> {
+    fn flush_waiter(&self) -> Option<SessionId> {
         self.sessions().find(|session| {
-            let flight = self.session(*session).flight.as_ref();
-            flight.is_some_and(|flight| flight.waiting == Waiting::Flush)
+            let pending = self.session(*session).pending.as_ref();
+            pending.is_some_and(|pending| pending.waiting == WaitReason::Flush)
         })
     }
 }
 
-impl InnoDb {
+impl MySql {
     /// `FLUSH TABLES WITH READ LOCK`, from its begin or from where it waited.
-    pub(crate) fn lock_all_for_reading(
+    pub(crate) fn acquire_global_read_lock(
         &mut self,
         session: SessionId,
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
         if !self.store.session(session).locked_tables.is_empty() {
             return Err(errors::tables_are_locked().into());
         }
-        self.commit_first(session, run)?;
-        self.take(session, GLOBAL, MetaMode::SharedReadOnly, true)?;
+        self.commit_once(session, journal)?;
+        self.acquire_mdl(session, GLOBAL, MdlMode::SharedReadOnly, true)?;
         self.store.world.footprint.read(name::WAITS);
-        if !self.store.in_way_of_read_lock(session).is_empty() {
-            return Err(Halt::Wait(Waiting::Flush));
+        if !self.store.global_read_lock_blockers(session).is_empty() {
+            return Err(Interrupt::Wait(WaitReason::Flush));
         }
-        self.take(session, COMMIT, MetaMode::SharedReadOnly, true)?;
-        Ok(Reply::tag("FLUSH"))
+        self.acquire_mdl(session, COMMIT, MdlMode::SharedReadOnly, true)?;
+        Ok(QueryResult::tag("FLUSH"))
     }
 
     /// Ends such a lock.
-    pub(crate) fn unlock_all(&mut self, session: SessionId) {
+    pub(crate) fn release_global_read_lock(&mut self, session: SessionId) {
         if self.store.has_read_lock(session, GLOBAL) {
             self.store.unlock_metadata(session, COMMIT, true);
             self.store.unlock_metadata(session, GLOBAL, true);
@@ -74,79 +76,80 @@ impl InnoDb {
     }
 
     /// Changes may come at any time until the statement ends, or, if `explicit`, until `UNLOCK TABLES`.
-    pub(crate) fn announce_changes(
+    pub(crate) fn acquire_global_write_intention(
         &mut self,
         session: SessionId,
         explicit: bool,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), Interrupt> {
         if self.store.has_read_lock(session, GLOBAL) {
             let message = "Can't execute the query because you have a conflicting read lock";
             return Err(errors::mysql(1223, "HY000", message).into());
         }
-        self.take(session, GLOBAL, MetaMode::SharedWrite, explicit)
+        self.acquire_mdl(session, GLOBAL, MdlMode::SharedWrite, explicit)
     }
 
     /// Before a statement uses tables: one that changes them waits until nobody keeps it from that.
-    pub(crate) fn begin_use(
+    pub(crate) fn begin_table_use(
         &mut self,
         session: SessionId,
         changes: bool,
-        run: &mut Run,
-    ) -> Result<(), Halt> {
-        if run.within.is_some() || run.reads_tables {
+        journal: &mut StatementJournal,
+    ) -> Result<(), Interrupt> {
+        if journal.caller_context.is_some() || journal.reads_tables {
             return Ok(());
         }
-        if self.store.is_asked_for(GLOBAL) {
+        if self.store.is_mdl_requested(GLOBAL) {
             if changes {
-                self.announce_changes(session, false)?;
+                self.acquire_global_write_intention(session, false)?;
             }
-            if self.store.waits_for_flush().is_some() && !self.store.flavour.is_mariadb() {
-                let what = "a statement while FLUSH TABLES WITH READ LOCK waits for tables in use";
-                return Err(DbError::unsupported(what, None).into());
+            if self.store.flush_waiter().is_some() && !self.store.flavor.is_mariadb() {
+                let feature =
+                    "a statement while FLUSH TABLES WITH READ LOCK waits for tables in use";
+                return Err(DbError::unsupported(feature, None).into());
             }
         }
-        run.reads_tables = true;
-        run.changes_tables = changes;
+        journal.reads_tables = true;
+        journal.changes_tables = changes;
         Ok(())
     }
 
     /// After a statement that used tables.
-    pub(crate) fn end_use(&mut self, session: SessionId, run: &mut Run) {
-        let used = std::mem::take(&mut run.reads_tables);
-        let changed = std::mem::take(&mut run.changes_tables);
-        if !used || !self.store.is_asked_for(GLOBAL) {
+    pub(crate) fn end_table_use(&mut self, session: SessionId, journal: &mut StatementJournal) {
+        let used = std::mem::take(&mut journal.reads_tables);
+        let changed = std::mem::take(&mut journal.changes_tables);
+        if !used || !self.store.is_mdl_requested(GLOBAL) {
             return;
         }
         if changed {
             self.store.unlock_metadata(session, GLOBAL, false);
         }
-        if let Some(waiter) = self.store.waits_for_flush() {
-            self.store.lets_go_on(waiter);
+        if let Some(waiter) = self.store.flush_waiter() {
+            self.store.record_wakeup(waiter);
         }
     }
 
     /// Before a transaction is committed that has changed something.
-    pub(crate) fn begin_commit(&mut self, session: SessionId) -> Result<(), Halt> {
-        if self.store.trx(session).undo.is_empty() || !self.store.is_asked_for(COMMIT) {
+    pub(crate) fn begin_commit(&mut self, session: SessionId) -> Result<(), Interrupt> {
+        if self.store.trx(session).undo.is_empty() || !self.store.is_mdl_requested(COMMIT) {
             return Ok(());
         }
         if !self.store.has_read_lock(session, COMMIT) {
-            self.take(session, COMMIT, MetaMode::SharedWrite, false)?;
+            self.acquire_mdl(session, COMMIT, MdlMode::SharedWrite, false)?;
             self.store.unlock_metadata(session, COMMIT, false);
         }
         Ok(())
     }
 
-    fn take(
+    fn acquire_mdl(
         &mut self,
         session: SessionId,
         lock: &str,
-        mode: MetaMode,
+        mode: MdlMode,
         explicit: bool,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), Interrupt> {
         let taken = self
             .store
             .lock_metadata(session, lock, mode, explicit, true);
-        taken.map_err(metadata_halt)
+        taken.map_err(mdl_error_to_interrupt)
     }
 }

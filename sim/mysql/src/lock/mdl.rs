@@ -16,7 +16,7 @@ use rowlock_engine::world::Digest;
 
 /// The modes of metadata locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum MetaMode {
+pub enum MdlMode {
     /// Looks whether the table is there.
     Shared,
     /// Reads rows.
@@ -35,23 +35,23 @@ pub enum MetaMode {
     Exclusive,
 }
 
-impl MetaMode {
+impl MdlMode {
     /// As `performance_schema.metadata_locks` writes it.
     pub fn name(self) -> &'static str {
         match self {
-            MetaMode::Shared => "SHARED",
-            MetaMode::SharedUpgradable => "SHARED_UPGRADABLE",
-            MetaMode::SharedRead => "SHARED_READ",
-            MetaMode::SharedWrite => "SHARED_WRITE",
-            MetaMode::SharedReadOnly => "SHARED_READ_ONLY",
-            MetaMode::SharedNoWrite => "SHARED_NO_WRITE",
-            MetaMode::SharedNoReadWrite => "SHARED_NO_READ_WRITE",
-            MetaMode::Exclusive => "EXCLUSIVE",
+            MdlMode::Shared => "SHARED",
+            MdlMode::SharedUpgradable => "SHARED_UPGRADABLE",
+            MdlMode::SharedRead => "SHARED_READ",
+            MdlMode::SharedWrite => "SHARED_WRITE",
+            MdlMode::SharedReadOnly => "SHARED_READ_ONLY",
+            MdlMode::SharedNoWrite => "SHARED_NO_WRITE",
+            MdlMode::SharedNoReadWrite => "SHARED_NO_READ_WRITE",
+            MdlMode::Exclusive => "EXCLUSIVE",
         }
     }
 
-    fn conflicts(self, other: MetaMode) -> bool {
-        use MetaMode::{
+    fn conflicts(self, other: MdlMode) -> bool {
+        use MdlMode::{
             Exclusive, Shared, SharedNoReadWrite, SharedNoWrite, SharedReadOnly, SharedUpgradable,
             SharedWrite,
         };
@@ -67,22 +67,22 @@ impl MetaMode {
 
     /// Whether a request for a table lets one for `other` go first, whichever came first (source: the priority
     /// matrix of `MDL_lock`).
-    fn yields_to(self, other: MetaMode) -> bool {
-        use MetaMode::{Exclusive, SharedNoReadWrite, SharedRead, SharedReadOnly, SharedWrite};
+    fn yields_to(self, other: MdlMode) -> bool {
+        use MdlMode::{Exclusive, SharedNoReadWrite, SharedRead, SharedReadOnly, SharedWrite};
         match other {
             Exclusive => self != Exclusive,
             SharedNoReadWrite => matches!(self, SharedRead | SharedWrite | SharedReadOnly),
-            MetaMode::SharedNoWrite => self == SharedWrite,
+            MdlMode::SharedNoWrite => self == SharedWrite,
             SharedWrite => self == SharedReadOnly,
             _ => false,
         }
     }
 
     /// Whether holding `self` makes a request for `other` superfluous.
-    fn covers(self, other: MetaMode) -> bool {
+    fn covers(self, other: MdlMode) -> bool {
         match self {
-            MetaMode::SharedReadOnly | MetaMode::SharedUpgradable => {
-                other == self || other <= MetaMode::SharedRead
+            MdlMode::SharedReadOnly | MdlMode::SharedUpgradable => {
+                other == self || other <= MdlMode::SharedRead
             }
             _ => self >= other,
         }
@@ -91,32 +91,32 @@ impl MetaMode {
 
 /// A metadata lock, held or asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct MetaLock {
+pub struct MdlLock {
     /// Whose.
     pub owner: SessionId,
     /// How strong.
-    pub mode: MetaMode,
+    pub mode: MdlMode,
     /// Of `LOCK TABLES`: stays until `UNLOCK TABLES`.
     pub explicit: bool,
     /// Not granted yet.
     pub waiting: bool,
 }
 
-impl MetaLock {
+impl MdlLock {
     /// Whether a session has at least this mode by it.
-    fn gives(&self, session: SessionId, mode: MetaMode) -> bool {
+    fn grants(&self, session: SessionId, mode: MdlMode) -> bool {
         self.owner == session && !self.waiting && self.mode.covers(mode)
     }
 }
 
 /// The metadata locks of all tables, each in the order in which they were asked for.
 #[derive(Clone, Debug, Default)]
-pub struct Metadata {
-    queues: BTreeMap<Arc<str>, Vec<MetaLock>>,
+pub struct MdlTable {
+    queues: BTreeMap<Arc<str>, Vec<MdlLock>>,
 }
 
 /// The name of a lock of something that is no table.
-pub(crate) fn of_kind(kind: &str, name: &str) -> Arc<str> {
+pub(crate) fn object_lock_name(kind: &str, name: &str) -> Arc<str> {
     format!("{kind}\0{name}").into()
 }
 
@@ -127,7 +127,7 @@ pub(crate) fn kind_and_name(lock: &str) -> (&str, &str) {
 
 /// A metadata lock is not to be had at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MetaRefused {
+pub enum MdlError {
     /// It is queued, and the session waits.
     Wait,
     /// The caller did not want to wait.
@@ -136,9 +136,9 @@ pub enum MetaRefused {
     Deadlock,
 }
 
-impl Metadata {
+impl MdlTable {
     /// All locks with the names of their tables.
-    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &MetaLock)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &MdlLock)> {
         let queues = self.queues.iter();
         queues.flat_map(|(name, queue)| queue.iter().map(move |lock| (name, lock)))
     }
@@ -147,9 +147,9 @@ impl Metadata {
     pub fn digest(&self, digest: &mut Digest) {
         for (name, queue) in &self.queues {
             name.hash(digest);
-            let (waiting, granted): (Vec<&MetaLock>, _) = queue.iter().partition(|l| l.waiting);
+            let (waiting, granted): (Vec<&MdlLock>, _) = queue.iter().partition(|l| l.waiting);
             waiting.hash(digest);
-            let of = |lock: &MetaLock| {
+            let of = |lock: &MdlLock| {
                 let mut digest = Digest::new(0);
                 lock.hash(&mut digest);
                 digest.finish128()
@@ -166,7 +166,7 @@ impl Metadata {
         let Some(lock) = queue.get(at) else {
             return Vec::new();
         };
-        if queue.iter().any(|own| own.gives(lock.owner, lock.mode)) {
+        if queue.iter().any(|own| own.grants(lock.owner, lock.mode)) {
             // It has as much already, only not for as long.
             return Vec::new();
         }
@@ -175,7 +175,7 @@ impl Metadata {
             let counts = !other.waiting
                 || match kind_and_name(table).0 {
                     "TABLE" => lock.mode.yields_to(other.mode),
-                    _ => i < at && other.mode >= MetaMode::SharedReadOnly,
+                    _ => i < at && other.mode >= MdlMode::SharedReadOnly,
                 };
             let blocks = other.owner != lock.owner && counts && lock.mode.conflicts(other.mode);
             if blocks && !blockers.contains(&other.owner) {
@@ -186,7 +186,7 @@ impl Metadata {
         blockers
     }
 
-    fn waiting(&self, session: SessionId) -> Option<(&Arc<str>, usize)> {
+    fn waiting_request(&self, session: SessionId) -> Option<(&Arc<str>, usize)> {
         self.queues.iter().find_map(|(name, queue)| {
             let at = queue.iter().position(|l| l.owner == session && l.waiting)?;
             Some((name, at))
@@ -203,23 +203,23 @@ impl Store {
         &mut self,
         session: SessionId,
         table: &str,
-        mode: MetaMode,
+        mode: MdlMode,
         explicit: bool,
         waits: bool,
-    ) -> Result<(), MetaRefused> {
+    ) -> Result<(), MdlError> {
         let queue = self.metadata().queues.get(table);
         let queue = queue.map_or(&[][..], |queue| &queue[..]);
-        let held = |l: &MetaLock| l.gives(session, mode) && (l.explicit || !explicit);
+        let held = |l: &MdlLock| l.grants(session, mode) && (l.explicit || !explicit);
         let contended = queue
             .iter()
-            .any(|l| l.waiting || l.mode > MetaMode::SharedWrite);
+            .any(|l| l.waiting || l.mode > MdlMode::SharedWrite);
         if queue.iter().any(held) {
             return Ok(());
         }
-        self.note_metadata(session, table, mode > MetaMode::SharedWrite || contended);
+        self.record_mdl_access(session, table, mode > MdlMode::SharedWrite || contended);
         let key: Arc<str> = table.into();
         let queue = self.metadata_mut().queues.entry(key).or_default();
-        queue.push(MetaLock {
+        queue.push(MdlLock {
             owner: session,
             mode,
             explicit,
@@ -234,7 +234,7 @@ impl Store {
         }
         if !waits {
             self.withdraw_metadata(session);
-            return Err(MetaRefused::Busy);
+            return Err(MdlError::Busy);
         }
         self.world.footprint.write(name::WAITS);
         self.resolve_metadata_deadlocks(session)
@@ -242,18 +242,18 @@ impl Store {
 
     /// Whether a session waits for a metadata lock.
     pub fn waits_for_metadata(&self, session: SessionId) -> bool {
-        self.metadata().waiting(session).is_some()
+        self.metadata().waiting_request(session).is_some()
     }
 
     /// For which table a session waits, and how.
-    pub fn metadata_wait(&self, session: SessionId) -> Option<(Arc<str>, MetaMode)> {
-        let (name, at) = self.metadata().waiting(session)?;
+    pub fn metadata_wait(&self, session: SessionId) -> Option<(Arc<str>, MdlMode)> {
+        let (name, at) = self.metadata().waiting_request(session)?;
         Some((Arc::clone(name), self.metadata().queues[name][at].mode))
     }
 
     /// The request that a session waits with is withdrawn.
     pub fn withdraw_metadata(&mut self, session: SessionId) {
-        let Some((table, _)) = self.metadata().waiting(session) else {
+        let Some((table, _)) = self.metadata().waiting_request(session) else {
             return;
         };
         let table = Arc::clone(table);
@@ -267,17 +267,19 @@ impl Store {
 
     /// Gives back what a session holds: all, or what is not of `LOCK TABLES`.
     pub fn release_metadata(&mut self, session: SessionId, explicit_too: bool) {
-        let goes = |l: &MetaLock| l.owner == session && (explicit_too || !l.explicit);
+        let should_release = |l: &MdlLock| l.owner == session && (explicit_too || !l.explicit);
         let queues = &self.metadata().queues;
-        let tables = queues.iter().filter(|(_, queue)| queue.iter().any(goes));
+        let tables = queues
+            .iter()
+            .filter(|(_, queue)| queue.iter().any(should_release));
         let tables: Vec<Arc<str>> = tables.map(|(name, _)| Arc::clone(name)).collect();
         for table in tables {
             let queue = &self.metadata().queues[&table];
-            let contended = |l: &MetaLock| l.waiting || l.mode > MetaMode::SharedWrite;
-            let alone = queue.iter().any(contended);
-            self.note_metadata(session, &table, alone);
+            let contended = |l: &MdlLock| l.waiting || l.mode > MdlMode::SharedWrite;
+            let is_conflicting = queue.iter().any(contended);
+            self.record_mdl_access(session, &table, is_conflicting);
             if let Some(queue) = self.metadata_mut().queues.get_mut(&table) {
-                queue.retain(|l| !goes(l));
+                queue.retain(|l| !should_release(l));
             }
             self.grant_metadata(&table);
         }
@@ -285,12 +287,12 @@ impl Store {
 
     /// Names in the footprint that a session takes or gives back a lock; `alone`: it does not commute with
     /// those of others, as shared locks do.
-    fn note_metadata(&mut self, session: SessionId, table: &str, alone: bool) {
+    fn record_mdl_access(&mut self, session: SessionId, table: &str, is_conflicting: bool) {
         let footprint = &mut self.world.footprint;
         if !footprint.is_on() {
             return;
         }
-        if alone {
+        if is_conflicting {
             footprint.write(name::metadata(table));
         } else {
             footprint.write(name::own_metadata(session, table));
@@ -312,7 +314,7 @@ impl Store {
     }
 
     /// Gives back the locks of tables that are not there any more.
-    pub fn release_missing(&mut self, session: SessionId) {
+    pub fn release_dropped_table_locks(&mut self, session: SessionId) {
         let schema = self.schema();
         let is_missing = |name: &str| {
             kind_and_name(name).0 == "TABLE"
@@ -332,13 +334,13 @@ impl Store {
     }
 
     /// Whether a session holds something exclusively.
-    pub fn has_alone(&self, session: SessionId, name: &str) -> bool {
+    pub fn has_exclusive_mdl(&self, session: SessionId, name: &str) -> bool {
         let mut queue = self.metadata().queues.get(name).into_iter().flatten();
-        queue.any(|l| l.gives(session, MetaMode::Exclusive))
+        queue.any(|l| l.grants(session, MdlMode::Exclusive))
     }
 
     /// Whether somebody has locked something or wants to.
-    pub fn is_asked_for(&mut self, name: &str) -> bool {
+    pub fn is_mdl_requested(&mut self, name: &str) -> bool {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::metadata(name));
         }
@@ -348,8 +350,8 @@ impl Store {
     /// Whether a session keeps others from changing something until it says otherwise.
     pub fn has_read_lock(&self, session: SessionId, name: &str) -> bool {
         let queue = self.metadata().queues.get(name);
-        let is_read = |l: &MetaLock| l.mode == MetaMode::SharedReadOnly && l.explicit && !l.waiting;
-        let holds = |l: &MetaLock| l.owner == session && is_read(l);
+        let is_read = |l: &MdlLock| l.mode == MdlMode::SharedReadOnly && l.explicit && !l.waiting;
+        let holds = |l: &MdlLock| l.owner == session && is_read(l);
         queue.is_some_and(|queue| queue.iter().any(holds))
     }
 
@@ -366,7 +368,7 @@ impl Store {
                 Some(at) => {
                     let owner = queue[at].owner;
                     self.world.footprint.write(name::WAITS);
-                    self.lets_go_on(owner);
+                    self.record_wakeup(owner);
                     if let Some(queue) = self.metadata_mut().queues.get_mut(table) {
                         queue[at].waiting = false;
                     }
@@ -382,24 +384,24 @@ impl Store {
     }
 
     /// Whom a session waits for with a metadata lock or a user lock.
-    pub fn outer_blockers(&self, session: SessionId) -> Vec<SessionId> {
-        if let Some((table, at)) = self.metadata().waiting(session) {
+    pub fn mdl_blockers(&self, session: SessionId) -> Vec<SessionId> {
+        if let Some((table, at)) = self.metadata().waiting_request(session) {
             return self.metadata().blockers(table, at);
         }
         self.user_locks().blocker(session).into_iter().collect()
     }
 
     /// A cycle of waits for metadata and user locks through `session`. Waits for rows are not looked at.
-    pub(crate) fn outer_cycle(&self, session: SessionId) -> Option<Vec<SessionId>> {
+    pub(crate) fn find_mdl_cycle(&self, session: SessionId) -> Option<Vec<SessionId>> {
         let mut path = vec![session];
-        self.outer_search(session, &mut path).then_some(path)
+        self.search_mdl_waits(session, &mut path).then_some(path)
     }
 
-    fn outer_search(&self, goal: SessionId, path: &mut Vec<SessionId>) -> bool {
+    fn search_mdl_waits(&self, goal: SessionId, path: &mut Vec<SessionId>) -> bool {
         let Some(last) = path.last() else {
             return false;
         };
-        for next in self.outer_blockers(*last) {
+        for next in self.mdl_blockers(*last) {
             if next == goal {
                 return true;
             }
@@ -407,7 +409,7 @@ impl Store {
                 continue;
             }
             path.push(next);
-            if self.outer_search(goal, path) {
+            if self.search_mdl_waits(goal, path) {
                 return true;
             }
             path.pop();
@@ -417,11 +419,11 @@ impl Store {
 
     /// Who changes rows dies before who waits for a user lock, and that before who changes the
     /// schema.
-    fn resolve_metadata_deadlocks(&mut self, session: SessionId) -> Result<(), MetaRefused> {
+    fn resolve_metadata_deadlocks(&mut self, session: SessionId) -> Result<(), MdlError> {
         self.world.footprint.read(name::WAITS);
-        while let Some(cycle) = self.outer_cycle(session) {
+        while let Some(cycle) = self.find_mdl_cycle(session) {
             let weight = |s: &SessionId| match self.metadata_wait(*s) {
-                Some((_, mode)) if mode <= MetaMode::SharedWrite => 0,
+                Some((_, mode)) if mode <= MdlMode::SharedWrite => 0,
                 Some(_) => 2,
                 None => 1,
             };
@@ -429,21 +431,21 @@ impl Store {
             let victim = victim.unwrap_or(session);
             self.withdraw_metadata(victim);
             if victim == session {
-                return Err(MetaRefused::Deadlock);
+                return Err(MdlError::Deadlock);
             }
-            self.lets_go_on(victim);
-            if self.user_locks().wait(victim).is_some() {
+            self.record_wakeup(victim);
+            if self.user_locks().awaited_lock(victim).is_some() {
                 // It loses the lock that it waits for, and nothing else.
                 self.cancel_user_wait(victim);
                 self.fail_user_wait(victim);
                 continue;
             }
             self.rollback(victim);
-            self.trx_mut(victim).doomed = true;
+            self.trx_mut(victim).is_deadlock_victim = true;
             self.release_metadata(victim, false);
         }
         if self.waits_for_metadata(session) {
-            Err(MetaRefused::Wait)
+            Err(MdlError::Wait)
         } else {
             Ok(())
         }
@@ -456,7 +458,7 @@ mod tests {
 
     #[test]
     fn modes_conflict_as_in_the_manual() {
-        use MetaMode::{Exclusive, SharedNoReadWrite, SharedRead, SharedReadOnly, SharedWrite};
+        use MdlMode::{Exclusive, SharedNoReadWrite, SharedRead, SharedReadOnly, SharedWrite};
         let modes = [
             SharedRead,
             SharedWrite,

@@ -19,7 +19,7 @@ use std::hash::{Hash, Hasher};
 
 use rowlock_model::schedule::SessionId;
 
-pub use self::acquire::{Granted, OnBusy, Refused};
+pub use self::acquire::{LockError, LockGrant, LockWaitPolicy};
 pub use self::report::{ListedLock, mode_name};
 use crate::storage::key::Pos;
 use crate::storage::layout::IndexId;
@@ -37,7 +37,7 @@ pub enum Mode {
 
 /// What a record lock covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Span {
+pub enum LockKind {
     /// The record and the gap before it.
     NextKey,
     /// The record.
@@ -45,7 +45,7 @@ pub enum Span {
     /// The gap before the record.
     Gap,
     /// An insert into the gap before the record. Waits for gap locks; blocks nobody.
-    Insert,
+    InsertIntention,
 }
 
 /// A lock on a record, held or asked for.
@@ -56,33 +56,33 @@ pub struct RecordLock {
     /// How strong.
     pub mode: Mode,
     /// What it covers.
-    pub span: Span,
+    pub kind: LockKind,
     /// Not granted yet.
     pub waiting: bool,
 }
 
 /// Whether a request has to wait for a lock of somebody else on the same record.
-pub fn must_wait(mode: Mode, span: Span, supremum: bool, other: &RecordLock) -> bool {
+pub fn must_wait(mode: Mode, kind: LockKind, supremum: bool, other: &RecordLock) -> bool {
     if mode == Mode::S && other.mode == Mode::S {
         return false;
     }
-    let insert = span == Span::Insert;
-    if !insert && (supremum || span == Span::Gap || other.span == Span::Gap) {
+    let insert = kind == LockKind::InsertIntention;
+    if !insert && (supremum || kind == LockKind::Gap || other.kind == LockKind::Gap) {
         return false;
     }
-    if insert && other.span == Span::Record {
+    if insert && other.kind == LockKind::Record {
         return false;
     }
-    other.span != Span::Insert
+    other.kind != LockKind::InsertIntention
 }
 
 impl RecordLock {
     /// Whether this granted lock makes a request superfluous.
-    pub(super) fn covers(&self, mode: Mode, span: Span, supremum: bool) -> bool {
+    pub(super) fn covers(&self, mode: Mode, kind: LockKind, supremum: bool) -> bool {
         !self.waiting
-            && self.span != Span::Insert
+            && self.kind != LockKind::InsertIntention
             && self.mode >= mode
-            && (supremum || self.span == Span::NextKey || self.span == span)
+            && (supremum || self.kind == LockKind::NextKey || self.kind == kind)
     }
 }
 
@@ -104,7 +104,7 @@ impl RecordLocks {
     }
 
     /// The locks on a place.
-    pub fn at(&self, pos: &Pos) -> &[RecordLock] {
+    pub fn queue(&self, pos: &Pos) -> &[RecordLock] {
         self.queues.get(pos).map_or(&[], |queue| &queue[..])
     }
 
@@ -197,16 +197,21 @@ mod tests {
     }
 
     #[test]
-    fn locks_conflict_as_the_readme_says() {
-        let spans = [Span::NextKey, Span::Record, Span::Gap, Span::Insert];
+    fn conflicts_match_readme_matrix() {
+        let kinds = [
+            LockKind::NextKey,
+            LockKind::Record,
+            LockKind::Gap,
+            LockKind::InsertIntention,
+        ];
         let table = table();
-        assert_eq!(table.len(), spans.len());
-        for (request, row) in spans.iter().zip(&table) {
-            for (held, expected) in spans.iter().zip(row) {
+        assert_eq!(table.len(), kinds.len());
+        for (request, row) in kinds.iter().zip(&table) {
+            for (held, expected) in kinds.iter().zip(row) {
                 let lock = |mode| RecordLock {
                     owner: SessionId(1),
                     mode,
-                    span: *held,
+                    kind: *held,
                     waiting: false,
                 };
                 let waits = |a, b| must_wait(a, *request, false, &lock(b));

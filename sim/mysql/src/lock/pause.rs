@@ -16,25 +16,25 @@
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
 
-use super::{Mode, Span};
+use super::{LockKind, Mode};
 use crate::exec::handler::Handler;
 use crate::optimizer::range::KeyRange;
-use crate::session::state::Waiting;
+use crate::session::state::WaitReason;
 use crate::storage::key::Pos;
-use crate::storage::layout::{IndexShape, Shape};
+use crate::storage::layout::{IndexLayout, TableLayout};
 use crate::storage::records::Record;
-use crate::storage::scan::{At, Cursor, Plan, ScanStop};
+use crate::storage::scan::{Cursor, CursorPosition, ScanPlan, ScanStop};
 use crate::storage::store::Store;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 
 /// Past which pause a scan was let, until it has looked at what comes behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Passed {
+pub enum PauseTaken {
     /// None: it pauses before the next place.
     #[default]
     Nothing,
     /// That before the place at which it looks.
-    Place,
+    Position,
     /// That before the row of the secondary record at which it looks as well.
     Row,
 }
@@ -49,35 +49,39 @@ impl Store {
     ///
     /// # Errors
     /// [`ScanStop::Paused`]: it pauses. The next call goes on.
-    pub(crate) fn pause_before_place(
+    pub(crate) fn pause_before_position(
         &mut self,
         session: SessionId,
-        plan: &Plan,
+        plan: &ScanPlan,
         range: &KeyRange,
         cursor: &mut Cursor,
         pos: &Pos,
     ) -> Result<(), ScanStop> {
-        if !self.pauses || cursor.passed != Passed::Nothing || cursor.insist {
+        if !self.pauses || cursor.pause_taken != PauseTaken::Nothing || cursor.must_lock {
             return Ok(());
         }
         let Some(mode) = plan.lock else { return Ok(()) };
-        let index = plan.index_shape();
-        let asks = self.trx(session).level > Isolation::ReadCommitted
+        let index = plan.index_layout();
+        let takes_lock = self.trx(session).level > Isolation::ReadCommitted
             || match (pos, range) {
                 (Pos::Supremum, _) => false,
                 (Pos::Record(key), KeyRange::Exact(parts)) => key.starts_with(parts),
                 (Pos::Record(_), _) => true,
             };
         // Who waited for a place stands on it.
-        let waited = matches!(cursor.at, At::On(_));
-        let nothing = !asks && cursor.first;
-        if waited || nothing || self.holds(session, index, pos, mode) {
+        let waited = matches!(cursor.at, CursorPosition::On(_));
+        let nothing = !takes_lock && cursor.first;
+        if waited || nothing || self.holds_record_lock(session, index, pos, mode) {
             return Ok(());
         }
         // That nothing lies before it has decided where the scan pauses.
         self.reads_newest(index.id, pos);
-        cursor.passed = Passed::Place;
-        Err(ScanStop::Paused(self.place_name(&plan.shape, index, pos)))
+        cursor.pause_taken = PauseTaken::Position;
+        Err(ScanStop::Paused(self.position_name(
+            &plan.layout,
+            index,
+            pos,
+        )))
     }
 
     /// Stops a locking scan between a secondary record and its row, once.
@@ -87,24 +91,37 @@ impl Store {
     pub(crate) fn pause_before_row(
         &mut self,
         session: SessionId,
-        plan: &Plan,
+        plan: &ScanPlan,
         cursor: &mut Cursor,
         pos: &Pos,
         mode: Mode,
     ) -> Result<(), ScanStop> {
-        let index = plan.shape.clustered();
-        if !self.pauses || cursor.passed == Passed::Row || self.holds(session, index, pos, mode) {
+        let index = plan.layout.clustered();
+        if !self.pauses
+            || cursor.pause_taken == PauseTaken::Row
+            || self.holds_record_lock(session, index, pos, mode)
+        {
             return Ok(());
         }
-        cursor.passed = Passed::Row;
-        Err(ScanStop::Paused(self.place_name(&plan.shape, index, pos)))
+        cursor.pause_taken = PauseTaken::Row;
+        Err(ScanStop::Paused(self.position_name(
+            &plan.layout,
+            index,
+            pos,
+        )))
     }
 
     /// Whether a transaction has a lock on a record already, explicit or by having written it.
-    fn holds(&mut self, session: SessionId, index: &IndexShape, pos: &Pos, mode: Mode) -> bool {
+    fn holds_record_lock(
+        &mut self,
+        session: SessionId,
+        index: &IndexLayout,
+        pos: &Pos,
+        mode: Mode,
+    ) -> bool {
         let supremum = pos.is_supremum();
         let holds = |lock: &super::RecordLock| {
-            lock.owner == session && lock.covers(mode, Span::Record, supremum)
+            lock.owner == session && lock.covers(mode, LockKind::Record, supremum)
         };
         let wrote = match pos {
             Pos::Record(key) => {
@@ -117,11 +134,11 @@ impl Store {
     }
 
     /// A place of an index, for a person: `job.PRIMARY (2)`.
-    fn place_name(&self, shape: &Shape, index: &IndexShape, pos: &Pos) -> String {
-        let (table, name) = (&shape.table.name, &index.name);
+    fn position_name(&self, layout: &TableLayout, index: &IndexLayout, pos: &Pos) -> String {
+        let (table, name) = (&layout.table.name, &index.name);
         let data = match pos {
             Pos::Supremum => "supremum".to_owned(),
-            Pos::Record(_) => self.lock_data(shape, index, pos).0,
+            Pos::Record(_) => self.lock_data(layout, index, pos).0,
         };
         format!("{table}.{name} ({data})")
     }
@@ -134,26 +151,26 @@ impl Handler<'_> {
     /// [`Stop::Wait`]: it pauses. The next run goes on from here.
     pub(crate) fn pause_before_insert(
         &mut self,
-        shape: &Shape,
+        layout: &TableLayout,
         row: &rowlock_model::Row,
     ) -> Result<(), Stop> {
-        if !self.store.pauses || self.run.let_insert {
+        if !self.store.pauses || self.journal.insert_pause_taken {
             return Ok(());
         }
-        self.run.let_insert = true;
-        let index = shape.clustered();
-        let values: Vec<String> = shape
-            .shown(index, row)
+        self.journal.insert_pause_taken = true;
+        let index = layout.clustered();
+        let values: Vec<String> = layout
+            .index_values(index, row)
             .iter()
-            .map(crate::errors::shown)
+            .map(crate::errors::display_value)
             .collect();
         let name = format!(
             "{}.{} ({})",
-            shape.table.name,
+            layout.table.name,
             index.name,
             values.join(", ")
         );
-        self.waiting = Some(Waiting::Pause(name));
+        self.waiting = Some(WaitReason::Pause(name));
         Err(Stop::Wait)
     }
 }

@@ -4,10 +4,10 @@ use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
 
 use super::acquire::waits_for;
-use super::{Mode, RecordLock, Span, must_wait};
-use crate::flavor::Grants;
+use super::{LockKind, Mode, RecordLock, must_wait};
+use crate::flavor::GrantOrder;
 use crate::storage::key::Pos;
-use crate::storage::layout::{IndexId, IndexShape};
+use crate::storage::layout::{IndexId, IndexLayout};
 use crate::storage::object::name;
 use crate::storage::store::Store;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
@@ -20,8 +20,8 @@ impl Store {
         if trx.wait.take().is_some() {
             self.world.footprint.write(name::row_wait(session));
         }
-        let places = std::mem::take(&mut self.trx_mut(session).locks);
-        for (_, index, pos) in places.iter().rev() {
+        let positions = std::mem::take(&mut self.trx_mut(session).locks);
+        for (_, index, pos) in positions.iter().rev() {
             self.queue_mut(*index, pos).retain(|l| l.owner != session);
             self.grant(*index, pos);
         }
@@ -34,15 +34,15 @@ impl Store {
         index: IndexId,
         pos: &Pos,
         mode: Mode,
-        span: Span,
+        kind: LockKind,
     ) {
         let queue = self.queue_mut(index, pos);
         let it =
-            |l: &RecordLock| l.owner == session && l.mode == mode && l.span == span && !l.waiting;
+            |l: &RecordLock| l.owner == session && l.mode == mode && l.kind == kind && !l.waiting;
         if let Some(at) = queue.iter().position(it) {
             queue.remove(at);
         }
-        self.forget_place(session, index, pos);
+        self.forget_locked_position(session, index, pos);
         self.grant(index, pos);
     }
 
@@ -54,16 +54,18 @@ impl Store {
         self.world.footprint.write(name::row_wait(session));
         let queue = self.queue_mut(wait.index, &wait.pos);
         queue.retain(|l| l.owner != session || !l.waiting);
-        self.forget_place(session, wait.index, &wait.pos);
+        self.forget_locked_position(session, wait.index, &wait.pos);
         self.grant(wait.index, &wait.pos);
     }
 
-    fn forget_place(&mut self, session: SessionId, index: IndexId, pos: &Pos) {
-        let left = self.record_locks(index).at(pos);
+    fn forget_locked_position(&mut self, session: SessionId, index: IndexId, pos: &Pos) {
+        let left = self.record_locks(index).queue(pos);
         if !left.iter().any(|l| l.owner == session) {
-            self.world.footprint.write(name::held(session));
+            self.world.footprint.write(name::held_locks(session));
             let here = |(_, i, p): &(TableId, IndexId, Pos)| *i == index && p == pos;
-            self.trx_mut(session).locks.retain(|place| !here(place));
+            self.trx_mut(session)
+                .locks
+                .retain(|position| !here(position));
         }
     }
 
@@ -75,12 +77,12 @@ impl Store {
             let owner = lock.owner;
             self.wake(owner);
         }
-        self.tidy_queue(index, pos);
+        self.remove_queue_if_empty(index, pos);
     }
 
     fn wake(&mut self, session: SessionId) {
         self.world.footprint.write(name::row_wait(session));
-        self.lets_go_on(session);
+        self.record_wakeup(session);
         if let Some(wait) = &mut self.trx_mut(session).wait {
             wait.granted = true;
         }
@@ -88,38 +90,41 @@ impl Store {
 
     /// The waiting request on a place that is granted next.
     fn next_grant(&mut self, index: IndexId, pos: &Pos) -> Option<usize> {
-        let grants = self.flavour.grants();
-        let passes = self.flavour.upgrade_passes_waiters();
+        let grant_order = self.flavor.grant_order();
+        let passes = self.flavor.upgrade_passes_waiters();
         let queue = self.locks(index, pos).to_vec();
         let supremum = pos.is_supremum();
         let free = |at: usize| {
             let lock = &queue[at];
             let blocks = |(i, other): (usize, &RecordLock)| {
-                let counts = match grants {
-                    Grants::ContentionAware => !other.waiting,
-                    Grants::Fifo => i < at || !other.waiting,
+                let counts = match grant_order {
+                    GrantOrder::ContentionAware => !other.waiting,
+                    GrantOrder::Fifo => i < at || !other.waiting,
                 };
                 counts
                     && other.owner != lock.owner
-                    && must_wait(lock.mode, lock.span, supremum, other)
+                    && must_wait(lock.mode, lock.kind, supremum, other)
                     && !(passes && waits_for(other, lock.owner, &queue, supremum))
             };
             !queue.iter().enumerate().any(blocks)
         };
         let mut candidates: Vec<usize> = (0..queue.len()).filter(|at| queue[*at].waiting).collect();
-        if grants == Grants::ContentionAware && candidates.len() > 1 {
+        if grant_order == GrantOrder::ContentionAware && candidates.len() > 1 {
             self.reads_row_waits();
-            candidates.sort_by_key(|at| std::cmp::Reverse(self.waiters_of(queue[*at].owner)));
+            candidates.sort_by_key(|at| {
+                std::cmp::Reverse(self.transitive_waiter_count(queue[*at].owner))
+            });
         }
         candidates.into_iter().find(|at| free(*at))
     }
 
     /// A record was put in before `successor`: who has the gap locked has both halves locked.
-    pub fn split_gap(&mut self, table: TableId, index: &IndexShape, new: &Pos, successor: &Pos) {
+    pub fn split_gap(&mut self, table: TableId, index: &IndexLayout, new: &Pos, successor: &Pos) {
         let end = successor.is_supremum();
         let inherited = self.locks(index.id, successor).to_vec();
         for lock in inherited {
-            let has_gap = lock.span != Span::Insert && (end || lock.span != Span::Record);
+            let has_gap =
+                lock.kind != LockKind::InsertIntention && (end || lock.kind != LockKind::Record);
             if has_gap && !lock.waiting {
                 self.inherit(table, index, new, &lock);
             }
@@ -131,7 +136,7 @@ impl Store {
     pub fn merge_gap(
         &mut self,
         table: TableId,
-        index: &IndexShape,
+        index: &IndexLayout,
         old: &Pos,
         successor: &Pos,
         undone: Option<SessionId>,
@@ -139,13 +144,17 @@ impl Store {
         let locks = self.locks(index.id, old).to_vec();
         for lock in &locks {
             // At READ COMMITTED only the locks of duplicate checks are inherited.
-            self.world.footprint.read(name::held(lock.owner));
+            self.world.footprint.read(name::held_locks(lock.owner));
             let trx = self.trx(lock.owner);
-            let of_check = if trx.duplicates { Mode::X } else { Mode::S };
+            let duplicate_check_mode = if trx.handles_duplicates {
+                Mode::X
+            } else {
+                Mode::S
+            };
             let inherited = trx.level > Isolation::ReadCommitted
-                || lock.mode == of_check
+                || lock.mode == duplicate_check_mode
                 || undone == Some(lock.owner);
-            if lock.span != Span::Insert && inherited {
+            if lock.kind != LockKind::InsertIntention && inherited {
                 self.inherit(table, index, successor, lock);
             }
         }
@@ -154,27 +163,35 @@ impl Store {
         }
         self.queue_mut(index.id, old).clear();
         for lock in &locks {
-            self.forget_place(lock.owner, index.id, old);
+            self.forget_locked_position(lock.owner, index.id, old);
             if lock.waiting {
                 self.wake(lock.owner);
             }
         }
-        self.tidy_queue(index.id, old);
+        self.remove_queue_if_empty(index.id, old);
     }
 
-    fn inherit(&mut self, table: TableId, index: &IndexShape, pos: &Pos, lock: &RecordLock) {
+    fn inherit(&mut self, table: TableId, index: &IndexLayout, pos: &Pos, lock: &RecordLock) {
         // Only the same lock is not added twice: a stronger one does not count.
-        let span = if pos.is_supremum() {
-            Span::NextKey
+        let kind = if pos.is_supremum() {
+            LockKind::NextKey
         } else {
-            Span::Gap
+            LockKind::Gap
         };
         let queue = self.locks(index.id, pos);
         let held = |l: &RecordLock| {
-            l.owner == lock.owner && l.mode == lock.mode && l.span == span && !l.waiting
+            l.owner == lock.owner && l.mode == lock.mode && l.kind == kind && !l.waiting
         };
         if !queue.iter().any(held) {
-            self.add_lock(lock.owner, table, index, pos, lock.mode, Span::Gap, false);
+            self.add_lock(
+                lock.owner,
+                table,
+                index,
+                pos,
+                lock.mode,
+                LockKind::Gap,
+                false,
+            );
         }
     }
 }

@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
-use super::{Mode, RecordLock, Span};
+use super::{LockKind, Mode, RecordLock};
 use crate::storage::key::Pos;
-use crate::storage::layout::{IndexShape, Shape};
+use crate::storage::layout::{IndexLayout, TableLayout};
 use crate::storage::store::Store;
 
 /// A lock as `performance_schema.data_locks` lists it.
@@ -56,12 +56,12 @@ pub fn mode_name(lock: &RecordLock, is_supremum: bool) -> String {
         Mode::S => "S",
         Mode::X => "X",
     };
-    let span = match lock.span {
-        Span::NextKey => "",
-        Span::Record => ",REC_NOT_GAP",
-        Span::Gap => ",GAP",
-        Span::Insert if is_supremum => ",INSERT_INTENTION",
-        Span::Insert => ",GAP,INSERT_INTENTION",
+    let span = match lock.kind {
+        LockKind::NextKey => "",
+        LockKind::Record => ",REC_NOT_GAP",
+        LockKind::Gap => ",GAP",
+        LockKind::InsertIntention if is_supremum => ",INSERT_INTENTION",
+        LockKind::InsertIntention => ",GAP,INSERT_INTENTION",
     };
     format!("{mode}{span}")
 }
@@ -74,7 +74,7 @@ impl Store {
         for (table, mode) in &trx.tables {
             list.push(ListedLock {
                 owner: session,
-                table: self.shape(*table).table.name.to_string(),
+                table: self.layout(*table).table.name.to_string(),
                 index: None,
                 mode: mode.name().to_owned(),
                 data: None,
@@ -82,19 +82,19 @@ impl Store {
                 deleted: false,
             });
         }
-        let mut places = trx.locks.clone();
-        places.sort();
-        for (table, index, pos) in &places {
-            let shape = self.shape(*table);
-            let Some(index) = shape.indexes.iter().find(|i| i.id == *index) else {
+        let mut positions = trx.locks.clone();
+        positions.sort();
+        for (table, index, pos) in &positions {
+            let layout = self.layout(*table);
+            let Some(index) = layout.indexes.iter().find(|i| i.id == *index) else {
                 continue;
             };
-            let (data, deleted) = self.lock_data(&shape, index, pos);
-            for lock in self.record_locks(index.id).at(pos) {
+            let (data, deleted) = self.lock_data(&layout, index, pos);
+            for lock in self.record_locks(index.id).queue(pos) {
                 if lock.owner == session {
                     list.push(ListedLock {
                         owner: session,
-                        table: shape.table.name.to_string(),
+                        table: layout.table.name.to_string(),
                         index: Some(index.name.to_string()),
                         mode: mode_name(lock, pos.is_supremum()),
                         data: Some(data.clone()),
@@ -107,7 +107,12 @@ impl Store {
         list
     }
 
-    pub(crate) fn lock_data(&self, shape: &Shape, index: &IndexShape, pos: &Pos) -> (String, bool) {
+    pub(crate) fn lock_data(
+        &self,
+        layout: &TableLayout,
+        index: &IndexLayout,
+        pos: &Pos,
+    ) -> (String, bool) {
         let Pos::Record(key) = pos else {
             return ("supremum pseudo-record".to_owned(), false);
         };
@@ -115,13 +120,13 @@ impl Store {
             return (String::new(), false);
         };
         let row = &record.newest.row;
-        let shown = if shape.is_clustered(index) {
-            shape.shown(index, row)
+        let shown = if layout.is_clustered(index) {
+            layout.index_values(index, row)
         } else {
             row.to_vec()
         };
         // The last column of a table without a key is its row number.
-        let hidden = shape.hidden_key.then_some(shape.table.columns.len());
+        let hidden = layout.hidden_key.then_some(layout.table.columns.len());
         let columns = index
             .columns
             .iter()
@@ -137,11 +142,11 @@ impl Store {
         (fields.join(", "), record.newest.deleted)
     }
 
-    fn lock_field(&self, value: &Value, is_row_number: bool) -> String {
+    fn lock_field(&self, value: &Value, is_row_id: bool) -> String {
         match value {
             Value::Null => "NULL".to_owned(),
-            Value::Int(i) if is_row_number => {
-                if self.flavour.is_mariadb() {
+            Value::Int(i) if is_row_id => {
+                if self.flavor.is_mariadb() {
                     format!("{i:012x}")
                 } else {
                     format!("0x{i:012X}")

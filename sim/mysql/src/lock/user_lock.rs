@@ -26,7 +26,7 @@ pub struct UserLocks {
 
 /// A user lock is not to be had at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UserRefused {
+pub enum UserLockError {
     /// The session waits.
     Wait,
     /// Waiting would have closed a cycle.
@@ -46,7 +46,7 @@ impl UserLocks {
     }
 
     /// The lock that a session waits for.
-    pub fn wait(&self, session: SessionId) -> Option<&Arc<str>> {
+    pub fn awaited_lock(&self, session: SessionId) -> Option<&Arc<str>> {
         let waits = |(_, lock): &(&Arc<str>, &UserLock)| lock.waiting.contains(&session);
         self.locks.iter().find(waits).map(|(name, _)| name)
     }
@@ -65,7 +65,11 @@ impl Store {
     ///
     /// # Errors
     /// See [`UserRefused`]; after a wait that was granted, the lock is held.
-    pub fn take_user_lock(&mut self, session: SessionId, lock: &str) -> Result<(), UserRefused> {
+    pub fn acquire_user_lock(
+        &mut self,
+        session: SessionId,
+        lock: &str,
+    ) -> Result<(), UserLockError> {
         self.world.footprint.write(name::user_lock(lock));
         match self.user_locks_mut().locks.get_mut(lock) {
             None => {
@@ -85,11 +89,11 @@ impl Store {
         }
         self.world.footprint.write(name::WAITS);
         self.world.footprint.read(name::WAITS);
-        if self.outer_cycle(session).is_some() {
+        if self.find_mdl_cycle(session).is_some() {
             self.cancel_user_wait(session);
-            return Err(UserRefused::Deadlock);
+            return Err(UserLockError::Deadlock);
         }
-        Err(UserRefused::Wait)
+        Err(UserLockError::Wait)
     }
 
     /// Who holds a user lock.
@@ -108,7 +112,7 @@ impl Store {
         if let Some(held) = self.user_locks_mut().locks.get_mut(lock) {
             held.count -= 1;
             if held.count == 0 {
-                self.pass_on(lock);
+                self.grant_next_user_waiter(lock);
             }
         }
         Some(true)
@@ -121,12 +125,12 @@ impl Store {
         let mine: Vec<(Arc<str>, u32)> = mine.map(|(n, l)| (Arc::clone(n), l.count)).collect();
         for (lock, _) in &mine {
             self.world.footprint.write(name::user_lock(lock));
-            self.pass_on(lock);
+            self.grant_next_user_waiter(lock);
         }
         mine.iter().map(|(_, count)| count).sum()
     }
 
-    fn pass_on(&mut self, lock: &str) {
+    fn grant_next_user_waiter(&mut self, lock: &str) {
         let locks = &mut self.user_locks_mut().locks;
         let Some(held) = locks.get_mut(lock) else {
             return;
@@ -139,19 +143,19 @@ impl Store {
         held.holder = next;
         held.count = 1;
         self.world.footprint.write(name::WAITS);
-        self.lets_go_on(next);
+        self.record_wakeup(next);
     }
 
     /// A session waited for a user lock in vain: that would have closed a cycle.
     pub(crate) fn fail_user_wait(&mut self, session: SessionId) {
-        if let Some(flight) = &mut self.session_mut(session).flight {
-            Rc::make_mut(flight).run.innermost().user_deadlock = true;
+        if let Some(pending) = &mut self.session_mut(session).pending {
+            Rc::make_mut(pending).journal.innermost().user_deadlock = true;
         }
     }
 
     /// A session does not wait for a user lock any more.
     pub fn cancel_user_wait(&mut self, session: SessionId) {
-        if let Some(lock) = self.user_locks().wait(session).cloned() {
+        if let Some(lock) = self.user_locks().awaited_lock(session).cloned() {
             self.world.footprint.write(name::user_lock(&lock));
             self.world.footprint.write(name::WAITS);
             if let Some(held) = self.user_locks_mut().locks.get_mut(&lock) {

@@ -14,15 +14,15 @@
 use std::convert::Infallible;
 use std::hash::Hash;
 
-use super::range::{Bound, KeyRange, like_prefix, ranges};
-use super::sargable::usable;
+use super::range::{ColumnPredicate, KeyRange, like_prefix, ranges};
+use super::sargable::sargable_predicates;
 use super::{cost, impossible_where, index_merge};
 use crate::flavor::Server;
-use crate::storage::layout::{IndexId, IndexShape, Shape};
+use crate::storage::layout::{IndexId, IndexLayout, TableLayout};
 use crate::storage::store::Store;
 use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
-use rowlock_sql_mysql_sqlite::exec::storage::{Access, Choice, Purpose, SourcePlan};
+use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, AccessPlan, Purpose, SourcePlan};
 use rowlock_sql_mysql_sqlite::plan::expr::Expr;
 use rowlock_sql_mysql_sqlite::plan::query::{
     From, HintKind, Join, KeyOp, RangeEntry, RangeKind, SortBy, SortKey,
@@ -48,21 +48,21 @@ pub(crate) struct Candidate {
 
 /// What kind of access a candidate is, for the order of joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
+enum AccessType {
     Constant,
     Unique,
     Ref,
     Derived,
-    Bounded,
+    Range,
     Scan,
 }
 
 /// Decides how a source is read; with the tables whose numbers of rows have decided it.
-pub fn choose(store: &Store, plan: &SourcePlan<'_>) -> (Choice, Vec<TableId>) {
-    let contents = contents(store, plan);
-    let Ok(chosen) = plan.source.chosen.recall(plan, contents, || {
+pub fn choose(store: &Store, plan: &SourcePlan<'_>) -> (AccessPlan, Vec<TableId>) {
+    let contents = planner_input_digest(store, plan);
+    let Ok(chosen) = plan.source.path_cache.get_or_choose(plan, contents, || {
         let mut counted = Vec::new();
-        let choice = choose_anew(store, plan, &mut counted);
+        let choice = choose_uncached(store, plan, &mut counted);
         Ok::<_, Infallible>((choice, counted))
     });
     chosen
@@ -70,15 +70,15 @@ pub fn choose(store: &Store, plan: &SourcePlan<'_>) -> (Choice, Vec<TableId>) {
 
 /// Stands for all that a choice sees of the database: the schema, and the keys in the indexes of the
 /// source's tables with whether they are deleted. An update of other columns changes none of it.
-fn contents(store: &Store, plan: &SourcePlan<'_>) -> u128 {
+fn planner_input_digest(store: &Store, plan: &SourcePlan<'_>) -> u128 {
     let mut digest = Digest::new(0x6368_6f73);
     digest.word(store.schema().stamp);
     for entry in &plan.source.range {
         let RangeKind::Table(table) = &entry.kind else {
             continue;
         };
-        let shape = store.schema().shape(table.id);
-        for index in shape.iter().flat_map(|shape| &shape.indexes) {
+        let layout = store.schema().layout(table.id);
+        for index in layout.iter().flat_map(|layout| &layout.indexes) {
             for (key, record) in store.records(index.id).iter() {
                 digest.word(u64::from(record.newest.deleted));
                 key.hash(&mut digest);
@@ -90,9 +90,9 @@ fn contents(store: &Store, plan: &SourcePlan<'_>) -> u128 {
     digest.finish128()
 }
 
-fn choose_anew(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<TableId>) -> Choice {
+fn choose_uncached(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<TableId>) -> AccessPlan {
     let range = &plan.source.range;
-    let mut access: Vec<Access> = range.iter().map(|_| Access::all()).collect();
+    let mut access: Vec<AccessPath> = range.iter().map(|_| AccessPath::full_scan()).collect();
     let (after, outer_joins) = prerequisites(plan);
     let mut order: Vec<usize> = Vec::new();
     let mut bound = 0u64;
@@ -103,7 +103,7 @@ fn choose_anew(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<TableId>)
         let is_begun = |join: &&u64| **join & bound != 0 && **join & !bound != 0;
         let begun = outer_joins.iter().find(is_begun);
         let ready = ready.filter(|i| begun.is_none_or(|join| join & (1 << i) != 0));
-        let options = ready.map(|i| (rank(store, plan, i, bound), i));
+        let options = ready.map(|i| (access_type(store, plan, i, bound), i));
         let Some((_, next)) = options.min() else {
             // Cannot happen: the left side of a join never depends on its right side.
             order.extend(
@@ -118,15 +118,15 @@ fn choose_anew(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<TableId>)
             // A nested loop keeps the order of its outermost table; tables of one row do not count.
             let constant = is_constant(store, plan, next);
             let wants_order = first && !sorted && !constant;
-            let (way, in_order) = table_access(store, plan, next, bound, wants_order, counted);
-            access[next] = way;
+            let (path, in_order) = table_access(store, plan, next, bound, wants_order, counted);
+            access[next] = path;
             sorted |= in_order && wants_order;
         }
         bound |= 1 << next;
         order.push(next);
     }
     sorted |= !range.is_empty() && (0..range.len()).all(|i| is_constant(store, plan, i));
-    Choice {
+    AccessPlan {
         order,
         access,
         sorted,
@@ -135,15 +135,20 @@ fn choose_anew(store: &Store, plan: &SourcePlan<'_>, counted: &mut Vec<TableId>)
 }
 
 fn is_constant(store: &Store, plan: &SourcePlan<'_>, entry: usize) -> bool {
-    rank(store, plan, entry, 0) == Rank::Constant
+    access_type(store, plan, entry, 0) == AccessType::Constant
 }
 
 /// For each entry the entries that must be joined before it; and the entries of each outer join, innermost first.
 fn prerequisites(plan: &SourcePlan<'_>) -> (Vec<u64>, Vec<u64>) {
-    let mut after: Vec<u64> = plan.source.range.iter().map(RangeEntry::needs).collect();
+    let mut after: Vec<u64> = plan
+        .source
+        .range
+        .iter()
+        .map(RangeEntry::lateral_dependencies)
+        .collect();
     let mut outer_joins = Vec::new();
     if let Some(from) = &plan.source.from {
-        visit(from, 0, &mut after, &mut outer_joins);
+        collect_join_dependencies(from, 0, &mut after, &mut outer_joins);
     }
     // What one entry needs from outside of its outer join, all of that join need.
     for join in &outer_joins {
@@ -154,7 +159,12 @@ fn prerequisites(plan: &SourcePlan<'_>) -> (Vec<u64>, Vec<u64>) {
     (after, outer_joins)
 }
 
-fn visit(from: &From, before: u64, after: &mut [u64], outer_joins: &mut Vec<u64>) -> u64 {
+fn collect_join_dependencies(
+    from: &From,
+    before: u64,
+    after: &mut [u64],
+    outer_joins: &mut Vec<u64>,
+) -> u64 {
     match from {
         From::Entry(entry) => {
             after[*entry] |= before;
@@ -163,54 +173,54 @@ fn visit(from: &From, before: u64, after: &mut [u64], outer_joins: &mut Vec<u64>
         From::Join {
             kind, left, right, ..
         } => {
-            let on_left = visit(left, before, after, outer_joins);
+            let on_left = collect_join_dependencies(left, before, after, outer_joins);
             let before = match kind {
                 Join::Inner => before,
                 Join::Straight | Join::Left => before | on_left,
             };
-            let entries = on_left | visit(right, before, after, outer_joins);
+            let entries = on_left | collect_join_dependencies(right, before, after, outer_joins);
             outer_joins.extend((*kind == Join::Left).then_some(entries));
             entries
         }
     }
 }
 
-fn rank(store: &Store, plan: &SourcePlan<'_>, entry: usize, bound: u64) -> Rank {
+fn access_type(store: &Store, plan: &SourcePlan<'_>, entry: usize, bound: u64) -> AccessType {
     let RangeKind::Table(table) = &plan.source.range[entry].kind else {
-        return Rank::Derived;
+        return AccessType::Derived;
     };
-    let Some(shape) = store.schema().shape(table.id) else {
-        return Rank::Scan;
+    let Some(layout) = store.schema().layout(table.id) else {
+        return AccessType::Scan;
     };
-    let bounds = usable(store, plan, entry, bound);
-    let constants: Vec<Bound> = bounds
+    let bounds = sargable_predicates(store, plan, entry, bound);
+    let constants: Vec<ColumnPredicate> = bounds
         .iter()
         .filter(|b| b.values.is_some())
         .cloned()
         .collect();
     let reads = plan.purposes[entry] == Purpose::Read;
-    let known = candidates(store, shape, &plan.source.range[entry], &constants, reads);
+    let known = candidates(store, layout, &plan.source.range[entry], &constants, reads);
     if known.iter().any(|c| c.unique) && reads {
-        return Rank::Constant;
+        return AccessType::Constant;
     }
-    let all = candidates(store, shape, &plan.source.range[entry], &bounds, reads);
+    let all = candidates(store, layout, &plan.source.range[entry], &bounds, reads);
     let unique = all.iter().any(|c| c.unique);
     let reference = all.iter().any(|c| c.equalities > 0);
     match (unique, reference, all.is_empty()) {
-        (true, ..) => Rank::Unique,
-        (_, true, _) => Rank::Ref,
-        (_, _, false) => Rank::Bounded,
-        _ => Rank::Scan,
+        (true, ..) => AccessType::Unique,
+        (_, true, _) => AccessType::Ref,
+        (_, _, false) => AccessType::Range,
+        _ => AccessType::Scan,
     }
 }
 
 /// The indexes that hints leave, by their positions in the shape, and whether one is forced.
-fn allowed(shape: &Shape, entry: &RangeEntry) -> (Vec<usize>, bool) {
+fn allowed_indexes(layout: &TableLayout, entry: &RangeEntry) -> (Vec<usize>, bool) {
     let position = |declared: &usize| {
-        let of = |i: &IndexShape| i.declared == Some(*declared);
-        shape.indexes.iter().position(of)
+        let of = |i: &IndexLayout| i.declared == Some(*declared);
+        layout.indexes.iter().position(of)
     };
-    let mut left: Vec<usize> = (0..shape.indexes.len()).collect();
+    let mut left: Vec<usize> = (0..layout.indexes.len()).collect();
     let mut forced = false;
     let wanted = |kind: HintKind| entry.hints.iter().filter(move |h| h.kind == kind);
     let mut only: Vec<usize> = Vec::new();
@@ -231,15 +241,15 @@ fn allowed(shape: &Shape, entry: &RangeEntry) -> (Vec<usize>, bool) {
 /// The indexes that conditions bound.
 pub(crate) fn candidates(
     store: &Store,
-    shape: &Shape,
+    layout: &TableLayout,
     entry: &RangeEntry,
-    bounds: &[Bound],
+    bounds: &[ColumnPredicate],
     reads: bool,
 ) -> Vec<Candidate> {
-    let (allowed, _) = allowed(shape, entry);
+    let (allowed, _) = allowed_indexes(layout, entry);
     let mut found = Vec::new();
     for index in allowed {
-        let of = &shape.indexes[index];
+        let of = &layout.indexes[index];
         let mut conditions = Vec::new();
         let mut equalities = 0;
         for column in &of.columns {
@@ -253,7 +263,7 @@ pub(crate) fn candidates(
             }
             let ends = bounds
                 .iter()
-                .filter(|b| b.column == *column && bounds_range(b));
+                .filter(|b| b.column == *column && is_range_bound(b));
             let before = conditions.len();
             conditions.extend(ends.clone().map(|b| b.condition));
             // Behind a list of values the next column bounds as well.
@@ -264,41 +274,45 @@ pub(crate) fn candidates(
         let fixes = |columns: &[usize]| {
             equalities >= columns.len()
                 && columns.iter().all(|column| {
-                    let equal = |b: &&Bound| b.column == *column && matches!(b.op, KeyOp::Eq);
+                    let equal =
+                        |b: &&ColumnPredicate| b.column == *column && matches!(b.op, KeyOp::Eq);
                     bounds.iter().any(|b| equal(&b))
                 })
         };
         // A secondary index whose columns are fixed together with those of the clustered key has one row as well.
         let unique = (of.unique && fixes(&of.columns[..of.declared_columns]))
-            || (reads && index != 0 && !shape.hidden_key && fixes(&of.columns));
+            || (reads && index != 0 && !layout.hidden_key && fixes(&of.columns));
         if conditions.is_empty() {
             continue;
         }
-        let chosen: Vec<Bound> = bounds
+        let chosen: Vec<ColumnPredicate> = bounds
             .iter()
             .filter(|b| conditions.contains(&b.condition))
             .cloned()
             .collect();
         let known = chosen.iter().all(|b| b.values.is_some());
-        let by_equality = reads && chosen.iter().all(|b| b.op != KeyOp::In && !bounds_range(b));
+        let by_equality = reads
+            && chosen
+                .iter()
+                .all(|b| b.op != KeyOp::In && !is_range_bound(b));
         let rows = if unique {
             1
         } else if known {
-            count(store, shape, of, &chosen).0
+            estimate_rows(store, layout, of, &chosen).0
         } else {
-            1 + live(store, of.id) / 4
+            1 + live_record_count(store, of.id) / 4
         };
         let cost = known.then(|| {
-            let (rows, ranges) = count(store, shape, of, &chosen);
-            let way = cost::Way {
+            let (rows, ranges) = estimate_rows(store, layout, of, &chosen);
+            let path = cost::IndexPath {
                 clustered: index == 0,
                 points: unique,
-                covering: reads && is_covered(shape, of, entry),
+                covering: reads && is_covered(layout, of, entry),
                 by_equality,
                 rows: rows as u64,
                 ranges: ranges as u64,
             };
-            cost::of_way(store.flavour.server, way)
+            cost::index_path_cost(store.flavor.server, path)
         });
         found.push(Candidate {
             index,
@@ -313,7 +327,7 @@ pub(crate) fn candidates(
     found
 }
 
-fn bounds_range(bound: &Bound) -> bool {
+fn is_range_bound(bound: &ColumnPredicate) -> bool {
     match bound.op {
         KeyOp::Lt | KeyOp::Le | KeyOp::Gt | KeyOp::Ge | KeyOp::Ne | KeyOp::In | KeyOp::Or => true,
         KeyOp::IsNotNull => true,
@@ -327,8 +341,13 @@ fn bounds_range(bound: &Bound) -> bool {
 }
 
 /// How many rows are expected, at least one for each range, and how many ranges there are.
-fn count(store: &Store, shape: &Shape, index: &IndexShape, bounds: &[Bound]) -> (usize, usize) {
-    let ranges = ranges(shape, index, bounds, false);
+fn estimate_rows(
+    store: &Store,
+    layout: &TableLayout,
+    index: &IndexLayout,
+    bounds: &[ColumnPredicate],
+) -> (usize, usize) {
+    let ranges = ranges(layout, index, bounds, false);
     let rows_of = |range: &KeyRange| {
         let records = store.records(index.id).iter();
         let inside = records.filter(|(key, r)| !r.newest.deleted && range.contains(key));
@@ -338,20 +357,20 @@ fn count(store: &Store, shape: &Shape, index: &IndexShape, bounds: &[Bound]) -> 
 }
 
 /// How many records of an index are not deleted.
-fn live(store: &Store, index: IndexId) -> usize {
+fn live_record_count(store: &Store, index: IndexId) -> usize {
     let records = store.records(index).iter();
     records.filter(|(_, record)| !record.newest.deleted).count()
 }
 
 /// Whether the best of these ways is the best however many rows there are: there is none, or it is one row by
 /// a whole unique key.
-fn is_settled(ways: &[Candidate], reads: bool) -> bool {
-    match ways {
+fn is_independent_of_row_counts(paths: &[Candidate], reads: bool) -> bool {
+    match paths {
         [] => true,
         [only] => only.unique,
-        _ => ways
+        _ => paths
             .iter()
-            .any(|way| way.unique && (reads || way.index == 0)),
+            .any(|path| path.unique && (reads || path.index == 0)),
     }
 }
 
@@ -363,79 +382,80 @@ fn table_access(
     bound: u64,
     wants_order: bool,
     counted: &mut Vec<TableId>,
-) -> (Access, bool) {
+) -> (AccessPath, bool) {
     let range = &plan.source.range[entry];
     let RangeKind::Table(table) = &range.kind else {
-        return (Access::all(), false);
+        return (AccessPath::full_scan(), false);
     };
-    let Some(shape) = store.schema().shape(table.id) else {
-        return (Access::all(), false);
+    let Some(layout) = store.schema().layout(table.id) else {
+        return (AccessPath::full_scan(), false);
     };
-    let bounds = usable(store, plan, entry, bound);
+    let bounds = sargable_predicates(store, plan, entry, bound);
     let reads = plan.purposes[entry] == Purpose::Read;
-    let ways = candidates(store, shape, range, &bounds, reads);
+    let paths = candidates(store, layout, range, &bounds, reads);
     let merges = range.conditions.iter().any(|c| c.op == KeyOp::Union);
-    if merges || !is_settled(&ways, reads) {
+    if merges || !is_independent_of_row_counts(&paths, reads) {
         counted.push(table.id);
     }
-    let (allowed, forced) = allowed(shape, range);
-    let all = live(store, shape.clustered().id);
-    let server = store.flavour.server;
-    let whole = cost::of_table(server, all as u64, plan.limit);
-    let worth = |c: &&Candidate| forced || (reads && c.unique) || c.cost.is_none_or(|c| c < whole);
+    let (allowed, forced) = allowed_indexes(layout, range);
+    let all = live_record_count(store, layout.clustered().id);
+    let server = store.flavor.server;
+    let whole = cost::table_scan_cost(server, all as u64, plan.limit);
+    let is_worthwhile =
+        |c: &&Candidate| forced || (reads && c.unique) || c.cost.is_none_or(|c| c < whole);
     // Of several indexes that find as many rows the shorter one is read faster, where that is reckoned.
     let width = |c: &Candidate| {
-        let index = &shape.indexes[c.index];
+        let index = &layout.indexes[c.index];
         let counts = match server {
             Server::MariaDb1011 => true,
-            Server::MySql97 => reads && is_covered(shape, index, range),
+            Server::MySql97 => reads && is_covered(layout, index, range),
             _ => false,
         };
         if counts { index.columns.len() } else { 0 }
     };
-    let best = ways.iter().filter(worth).min_by_key(|c| {
-        let place = (width(c), c.index);
-        let order = (c.rows, c.index != 0, c.equalities == 0, place);
+    let best = paths.iter().filter(is_worthwhile).min_by_key(|c| {
+        let tie_breaker = (width(c), c.index);
+        let order = (c.rows, c.index != 0, c.equalities == 0, tie_breaker);
         // Of several unique keys that are fixed, a query reads the row by the first one.
         match c.unique && (reads || c.cost.is_none()) {
             true if c.cost.is_some() => (false, None, (0, false, false, (0, c.index))),
             unique => (!unique, c.cost, order),
         }
     });
-    let covers = |index: usize| is_covered(shape, &shape.indexes[index], range);
+    let covers = |index: usize| is_covered(layout, &layout.indexes[index], range);
     let in_order = |index: usize, equalities: usize| {
         let fixed = |column: usize| {
             bounds.iter().any(|b| {
                 b.column == column && matches!(b.op, KeyOp::Eq | KeyOp::Is | KeyOp::IsNull)
             })
         };
-        order_of(entry, &shape.indexes[index], equalities, fixed, plan.order)
+        scan_direction(entry, &layout.indexes[index], equalities, fixed, plan.order)
     };
     let ordered_scan = |index: &&usize| wants_order && in_order(**index, 0).is_some();
     // MySQL: whether an index is read from end to end in its order, until there are enough rows.
-    let mysql_orders = |index: usize, way: Option<&Candidate>| {
-        let of = &shape.indexes[index];
-        let repeated = 1_000 * all / distinct(store, of).max(1);
-        let (read, matching) = match way {
+    let mysql_orders = |index: usize, path: Option<&Candidate>| {
+        let of = &layout.indexes[index];
+        let repeated = 1_000 * all / distinct_key_count(store, of).max(1);
+        let (read, matching) = match path {
             None if index == 0 || covers(index) => return true,
             None => (250, all),
             // A little more than a page.
-            Some(way) if way.by_equality && covers(way.index) => (251, way.rows),
-            Some(way) if way.by_equality => (250 * way.rows as u64, way.rows),
-            Some(way) => (way.cost.unwrap_or(u64::MAX), way.rows),
+            Some(path) if path.by_equality && covers(path.index) => (251, path.rows),
+            Some(path) if path.by_equality => (250 * path.rows as u64, path.rows),
+            Some(path) => (path.cost.unwrap_or(u64::MAX), path.rows),
         };
         plan.limit.is_some_and(|limit| {
             let (matching, all) = (matching as u64, all as u64);
             cost::mysql_reads_in_order(read, limit, matching, all, repeated.max(1_000) as u64)
         })
     };
-    let sorts_for_limit = |way: &&Candidate| {
-        let behind = if way.by_equality { way.equalities } else { 0 };
+    let sorts_for_limit = |path: &&Candidate| {
+        let fixed_columns = if path.by_equality { path.equalities } else { 0 };
         if !wants_order
             || forced
-            || way.unique
-            || (way.equalities > 0 && !way.by_equality)
-            || in_order(way.index, behind).is_some()
+            || path.unique
+            || (path.equalities > 0 && !path.by_equality)
+            || in_order(path.index, fixed_columns).is_some()
         {
             return false;
         }
@@ -444,70 +464,71 @@ fn table_access(
         };
         if server == Server::MySql97 {
             let mut ordered = allowed.iter().filter(ordered_scan);
-            return reads && ordered.any(|i| mysql_orders(*i, Some(way)));
+            return reads && ordered.any(|i| mysql_orders(*i, Some(path)));
         }
-        if server == Server::MariaDb1011 && way.by_equality && covers(way.index) {
+        if server == Server::MariaDb1011 && path.by_equality && covers(path.index) {
             return false;
         }
-        let ordered = cost::of_ordered_index(server, limit, way.rows as u64, all as u64);
-        way.cost.is_none_or(|cost| ordered < cost) && allowed.iter().any(|i| ordered_scan(&i))
+        let ordered = cost::ordered_scan_cost(server, limit, path.rows as u64, all as u64);
+        path.cost.is_none_or(|cost| ordered < cost) && allowed.iter().any(|i| ordered_scan(&i))
     };
     if best.is_none()
         && !forced
         && !wants_order
-        && let Some(access) = index_merge::access(store, plan, entry, shape, all)
+        && let Some(access) = index_merge::index_merge_access(store, plan, entry, layout, all)
     {
         return (access, false);
     }
-    if let Some(way) = best.filter(|way| !sorts_for_limit(way)) {
+    if let Some(path) = best.filter(|path| !sorts_for_limit(path)) {
         let order = wants_order
-            .then(|| in_order(way.index, way.equalities))
+            .then(|| in_order(path.index, path.equalities))
             .flatten();
-        let single = single_range(shape, way, &bounds);
-        let order = order.filter(|_| single || way.unique);
-        let pushed = bounds
-            .iter()
-            .filter(|b| shape.indexes[way.index].columns.contains(&b.column) && b.values.is_some());
+        let single = is_single_range(layout, path, &bounds);
+        let order = order.filter(|_| single || path.unique);
+        let pushed = bounds.iter().filter(|b| {
+            layout.indexes[path.index].columns.contains(&b.column) && b.values.is_some()
+        });
         // All records of an index that has all columns: it is read from end to end.
-        if let Some(index) = shortest_covering(shape, range, &allowed)
+        if let Some(index) = shortest_covering(layout, range, &allowed)
             && reads
-            && !way.unique
+            && !path.unique
         {
-            let scan = cost::of_covering_index(server, index == 0, all as u64);
+            let scan = cost::covering_scan_cost(server, index == 0, all as u64);
             let whole = wants_order.then(|| in_order(index, 0)).flatten();
             // With `FORCE INDEX` MySQL does not look how many rows are in a range that is no equality.
             let guesses = forced && server == Server::MySql97 && plan.order.is_empty();
-            let cost = match guesses && is_range(&bounds, &way.conditions) {
-                true => way.cost.map(|cost| cost.min(360)),
-                false => way.cost,
+            let cost = match guesses && is_range(&bounds, &path.conditions) {
+                true => path.cost.map(|cost| cost.min(360)),
+                false => path.cost,
             };
             if cost.is_some_and(|cost| scan < cost) && whole.is_some() == order.is_some() {
-                let access = Access {
-                    index: shape.indexes[index].declared,
+                let access = AccessPath {
+                    index: layout.indexes[index].declared,
                     conditions: Vec::new(),
                     reverse: whole == Some(true),
                     lookup: index == 0,
-                    behind: false,
-                    merged: Vec::new(),
+                    uses_index_extension: false,
+                    merge_indexes: Vec::new(),
                 };
                 return (access, whole.is_some());
             }
         }
-        let mut conditions = way.conditions.clone();
+        let mut conditions = path.conditions.clone();
         conditions.extend(
             pushed
                 .map(|b| b.condition)
-                .filter(|c| !way.conditions.contains(c)),
+                .filter(|c| !path.conditions.contains(c)),
         );
-        let access = Access {
-            index: shape.indexes[way.index].declared,
+        let access = AccessPath {
+            index: layout.indexes[path.index].declared,
             conditions,
-            reverse: order == Some(true) && !way.unique,
-            lookup: way.index == 0 || !covers(way.index),
-            behind: order.is_some() && needs_key(&shape.indexes[way.index], plan.order),
-            merged: Vec::new(),
+            reverse: order == Some(true) && !path.unique,
+            lookup: path.index == 0 || !covers(path.index),
+            uses_index_extension: order.is_some()
+                && sorts_by_clustered_key(&layout.indexes[path.index], plan.order),
+            merge_indexes: Vec::new(),
         };
-        return (access, order.is_some() || way.unique);
+        return (access, order.is_some() || path.unique);
     }
     // The whole table: through the index that has the order if few rows are wanted or it is the clustered
     // one, else through one that has all columns.
@@ -515,43 +536,43 @@ fn table_access(
         for index in &allowed {
             let order = in_order(*index, 0);
             let few = plan.limit.is_some_and(|limit| limit <= 1)
-                || (plan.limit.is_some() && store.flavour.sorts_by_index_for_any_limit());
-            let worth = match server {
+                || (plan.limit.is_some() && store.flavor.sorts_by_index_for_any_limit());
+            let is_worthwhile = match server {
                 // A change reads an index for its order only up to a limit.
                 _ if forced => reads || plan.limit.is_some(),
                 Server::MySql97 => mysql_orders(*index, best),
                 _ => *index == 0 || covers(*index) || few,
             };
-            if let Some(reverse) = order.filter(|_| worth) {
-                let access = Access {
-                    index: shape.indexes[*index].declared,
+            if let Some(reverse) = order.filter(|_| is_worthwhile) {
+                let access = AccessPath {
+                    index: layout.indexes[*index].declared,
                     conditions: Vec::new(),
                     reverse,
                     lookup: *index == 0 || !covers(*index),
-                    behind: false,
-                    merged: Vec::new(),
+                    uses_index_extension: false,
+                    merge_indexes: Vec::new(),
                 };
                 return (access, true);
             }
         }
     }
     // What MariaDB is going to sort it reads from the table.
-    let sorts = wants_order && store.flavour.is_mariadb();
-    let covering = shortest_covering(shape, range, &allowed);
+    let sorts = wants_order && store.flavor.is_mariadb();
+    let covering = shortest_covering(layout, range, &allowed);
     let index = covering.filter(|_| reads && !sorts).unwrap_or(0);
-    let access = Access {
-        index: shape.indexes[index].declared,
+    let access = AccessPath {
+        index: layout.indexes[index].declared,
         conditions: Vec::new(),
         reverse: false,
         lookup: index == 0 || !covers(index),
-        behind: false,
-        merged: Vec::new(),
+        uses_index_extension: false,
+        merge_indexes: Vec::new(),
     };
     (access, false)
 }
 
 /// Whether an order is one by columns that an index has from the clustered key.
-fn needs_key(index: &IndexShape, order: &[SortKey]) -> bool {
+fn sorts_by_clustered_key(index: &IndexLayout, order: &[SortKey]) -> bool {
     order.iter().any(|key| {
         let SortBy::Expr(Expr::Column { column, .. }) = &key.by else {
             return false;
@@ -561,7 +582,7 @@ fn needs_key(index: &IndexShape, order: &[SortKey]) -> bool {
 }
 
 /// How many different keys an index has, as far as it was declared.
-fn distinct(store: &Store, index: &IndexShape) -> usize {
+fn distinct_key_count(store: &Store, index: &IndexLayout) -> usize {
     let records = store.records(index.id).iter();
     let mut keys: Vec<_> = records
         .filter(|(_, record)| !record.newest.deleted)
@@ -572,42 +593,42 @@ fn distinct(store: &Store, index: &IndexShape) -> usize {
 }
 
 /// The index to read from end to end that has all columns that are read: a secondary one if there is any.
-fn shortest_covering(shape: &Shape, entry: &RangeEntry, allowed: &[usize]) -> Option<usize> {
-    let covers = |i: &usize| is_covered(shape, &shape.indexes[*i], entry);
+fn shortest_covering(layout: &TableLayout, entry: &RangeEntry, allowed: &[usize]) -> Option<usize> {
+    let covers = |i: &usize| is_covered(layout, &layout.indexes[*i], entry);
     let covering = allowed.iter().copied().filter(covers);
-    covering.min_by_key(|i| (*i == 0, shape.indexes[*i].columns.len(), *i))
+    covering.min_by_key(|i| (*i == 0, layout.indexes[*i].columns.len(), *i))
 }
 
 /// Whether the conditions of a way are one range with an open end.
-fn is_range(bounds: &[Bound], conditions: &[usize]) -> bool {
+fn is_range(bounds: &[ColumnPredicate], conditions: &[usize]) -> bool {
     let mut of = bounds.iter().filter(|b| conditions.contains(&b.condition));
     of.all(|b| matches!(b.op, KeyOp::Lt | KeyOp::Le | KeyOp::Gt | KeyOp::Ge))
 }
 
 /// Whether the conditions of a way make one range: only then an index's order holds beyond the column.
-fn single_range(shape: &Shape, way: &Candidate, bounds: &[Bound]) -> bool {
-    let index = &shape.indexes[way.index];
-    let in_list = |b: &&Bound| {
+fn is_single_range(layout: &TableLayout, path: &Candidate, bounds: &[ColumnPredicate]) -> bool {
+    let index = &layout.indexes[path.index];
+    let in_list = |b: &&ColumnPredicate| {
         b.op == KeyOp::In
-            && way.conditions.contains(&b.condition)
-            && index.columns.get(way.equalities) == Some(&b.column)
+            && path.conditions.contains(&b.condition)
+            && index.columns.get(path.equalities) == Some(&b.column)
     };
     // Values of a list are read in order: fine for the order of that very column.
-    !bounds.iter().any(|b| in_list(&b)) || way.equalities == 0
+    !bounds.iter().any(|b| in_list(&b)) || path.equalities == 0
 }
 
 /// Whether an index has all columns of an entry that are read.
-pub(crate) fn is_covered(shape: &Shape, index: &IndexShape, entry: &RangeEntry) -> bool {
-    let _ = shape;
-    let has = |column: usize| index.has_whole(column);
+pub(crate) fn is_covered(layout: &TableLayout, index: &IndexLayout, entry: &RangeEntry) -> bool {
+    let _ = layout;
+    let has = |column: usize| index.has_full_column(column);
     (0..64).all(|bit| entry.used_columns & 1 << bit == 0 || (bit < 63 && has(bit)))
 }
 
 /// Whether an index gives rows in the wanted order behind so many columns that are equal to something:
 /// `Some(true)` backwards.
-fn order_of(
+fn scan_direction(
     entry: usize,
-    index: &IndexShape,
+    index: &IndexLayout,
     equalities: usize,
     fixed: impl Fn(usize) -> bool,
     order: &[SortKey],

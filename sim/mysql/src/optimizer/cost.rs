@@ -8,7 +8,7 @@ use crate::flavor::Server;
 
 /// One way to read a part of a table.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Way {
+pub(crate) struct IndexPath {
     /// Through the clustered index.
     pub(crate) clustered: bool,
     /// Each range is one key of a unique index.
@@ -24,12 +24,12 @@ pub(crate) struct Way {
 }
 
 /// What a way costs.
-pub(crate) fn of_way(server: Server, way: Way) -> u64 {
-    let Way { rows, ranges, .. } = way;
-    let several = ranges.saturating_sub(1);
+pub(crate) fn index_path_cost(server: Server, path: IndexPath) -> u64 {
+    let IndexPath { rows, ranges, .. } = path;
+    let extra_ranges = ranges.saturating_sub(1);
     match server {
         Server::MySql97 => {
-            let pages = match (way.by_equality, way.clustered, way.covering) {
+            let pages = match (path.by_equality, path.clustered, path.covering) {
                 (_, true, _) => {
                     if rows <= 2 {
                         rows
@@ -44,17 +44,17 @@ pub(crate) fn of_way(server: Server, way: Way) -> u64 {
             250 * pages + 100 * rows + 10
         }
         Server::MariaDb1011 => {
-            let pages = match (way.by_equality, way.clustered, way.covering) {
+            let pages = match (path.by_equality, path.clustered, path.covering) {
                 // A page and a little more for each key.
-                (_, true, _) if way.points => return 1_011 + 1_200 * rows + 100 * several,
+                (_, true, _) if path.points => return 1_011 + 1_200 * rows + 100 * extra_ranges,
                 (_, true, _) if ranges == 1 => return 1_010 + 200 * rows,
                 (_, false, true) => return 910 + 200 * rows,
                 (true, ..) => return 1_200 * rows,
                 _ => 1 + rows,
             };
-            1_000 * pages + 200 * rows + 10 + 100 * several
+            1_000 * pages + 200 * rows + 10 + 100 * extra_ranges
         }
-        Server::MariaDb118 => match (way.by_equality, way.clustered, way.covering) {
+        Server::MariaDb118 => match (path.by_equality, path.clustered, path.covering) {
             (_, true, _) | (_, _, true) if ranges == 1 => 300 + 30 * rows,
             (_, true, _) | (_, _, true) => 300 + 100 * rows,
             (true, ..) => 550 * rows,
@@ -65,7 +65,7 @@ pub(crate) fn of_way(server: Server, way: Way) -> u64 {
 }
 
 /// What reading the whole table costs. With a limit MariaDB 10.11 reckons more, to use an index.
-pub(crate) fn of_table(server: Server, rows: u64, limit: Option<u64>) -> u64 {
+pub(crate) fn table_scan_cost(server: Server, rows: u64, limit: Option<u64>) -> u64 {
     match server {
         Server::MariaDb1011 if limit.is_some_and(|limit| limit < rows) => 2_000 + 1_000 * rows,
         Server::MySql97 => 2_350 + 100 * rows,
@@ -75,7 +75,7 @@ pub(crate) fn of_table(server: Server, rows: u64, limit: Option<u64>) -> u64 {
 }
 
 /// What reading a whole index costs that has all columns that are read. MariaDB 11.8 prefers any range.
-pub(crate) fn of_covering_index(server: Server, clustered: bool, rows: u64) -> u64 {
+pub(crate) fn covering_scan_cost(server: Server, clustered: bool, rows: u64) -> u64 {
     match server {
         Server::MySql97 if clustered => 300 + 100 * rows,
         Server::MySql97 => 250 + 100 * rows,
@@ -85,17 +85,17 @@ pub(crate) fn of_covering_index(server: Server, clustered: bool, rows: u64) -> u
 }
 
 /// What it costs to read an index in its order until `wanted` rows were found, if `matching` of `all` rows match.
-pub(crate) fn of_ordered_index(server: Server, wanted: u64, matching: u64, all: u64) -> u64 {
+pub(crate) fn ordered_scan_cost(server: Server, limit: u64, matching: u64, all: u64) -> u64 {
     let page = match server {
         Server::MySql97 | Server::MariaDb118 => 250,
         Server::MariaDb1011 => 1_000,
     };
-    page * wanted * all.max(1) / matching.max(1)
+    page * limit * all.max(1) / matching.max(1)
 }
 
 /// What it costs to find rows through several indexes and to read them then, in a unit of its own: for each index
 /// whether it is the clustered one and how many rows it finds.
-fn of_union(server: Server, parts: &[(bool, u64)]) -> u64 {
+fn index_merge_cost(server: Server, parts: &[(bool, u64)]) -> u64 {
     let all: u64 = parts.iter().map(|(_, rows)| rows).sum();
     let part = |(clustered, rows): &(bool, u64)| match server {
         Server::MySql97 => 260 + 100 * rows,
@@ -114,7 +114,12 @@ fn of_union(server: Server, parts: &[(bool, u64)]) -> u64 {
 
 /// Whether rows are found through several indexes: that is cheaper than the whole table, or than a whole index that
 /// has all columns, and finds fewer rows than there are.
-pub(crate) fn merges(server: Server, parts: &[(bool, u64)], all: u64, covered: bool) -> bool {
+pub(crate) fn prefers_index_merge(
+    server: Server,
+    parts: &[(bool, u64)],
+    all: u64,
+    covered: bool,
+) -> bool {
     let whole = match (server, covered) {
         (Server::MySql97, false) => 2_350 + 100 * all,
         (Server::MySql97, true) => 250 + 100 * all,
@@ -123,7 +128,7 @@ pub(crate) fn merges(server: Server, parts: &[(bool, u64)], all: u64, covered: b
         (Server::MariaDb118, false) => 10_850 + 163 * all,
         (Server::MariaDb118, true) => 6_640 + 148 * all,
     };
-    parts.iter().map(|(_, rows)| rows).sum::<u64>() < all && of_union(server, parts) < whole
+    parts.iter().map(|(_, rows)| rows).sum::<u64>() < all && index_merge_cost(server, parts) < whole
 }
 
 /// Whether MySQL reads an index in its order for the sake of a limit, instead of sorting: `read` is what the rows cost

@@ -4,10 +4,10 @@
 //! in a column that takes none, a range of an indexed column with its ends the wrong way round. Then nothing
 //! is locked, not even the table.
 
-use super::range::{Bound, value_part};
-use super::sargable::helps;
-use crate::storage::key::Part;
-use crate::storage::layout::Shape;
+use super::range::{ColumnPredicate, key_field_for};
+use super::sargable::is_index_compatible;
+use crate::storage::key::KeyField;
+use crate::storage::layout::TableLayout;
 use crate::storage::store::Store;
 use rowlock_sql_mysql_sqlite::exec::storage::SourcePlan;
 use rowlock_sql_mysql_sqlite::plan::query::{KeyOp, RangeEntry, RangeKind};
@@ -19,16 +19,20 @@ pub(crate) fn is_impossible(store: &Store, plan: &SourcePlan<'_>) -> bool {
         let RangeKind::Table(table) = &entry.kind else {
             return false;
         };
-        let Some(shape) = store.schema().shape(table.id) else {
+        let Some(layout) = store.schema().layout(table.id) else {
             return false;
         };
-        let bounds = known(plan, number, entry);
-        (0..table.columns.len()).any(|column| excludes(shape, &bounds, column))
+        let bounds = constant_bounds(plan, number, entry);
+        (0..table.columns.len()).any(|column| excludes_all_values(layout, &bounds, column))
     })
 }
 
 /// The conditions on columns of an entry whose values are known.
-fn known(plan: &SourcePlan<'_>, number: usize, entry: &RangeEntry) -> Vec<Bound> {
+fn constant_bounds(
+    plan: &SourcePlan<'_>,
+    number: usize,
+    entry: &RangeEntry,
+) -> Vec<ColumnPredicate> {
     let RangeKind::Table(table) = &entry.kind else {
         return Vec::new();
     };
@@ -42,8 +46,10 @@ fn known(plan: &SourcePlan<'_>, number: usize, entry: &RangeEntry) -> Vec<Bound>
         let Some(values) = values.cloned().flatten() else {
             continue;
         };
-        if condition.conjunct.is_some() && helps(condition.op, condition.by, &of.ty, of.collation) {
-            bounds.push(Bound {
+        if condition.conjunct.is_some()
+            && is_index_compatible(condition.op, condition.by, &of.ty, of.collation)
+        {
+            bounds.push(ColumnPredicate {
                 condition: at,
                 column,
                 op: condition.op,
@@ -56,22 +62,23 @@ fn known(plan: &SourcePlan<'_>, number: usize, entry: &RangeEntry) -> Vec<Bound>
 }
 
 /// Whether the conditions leave no value for a column.
-fn excludes(shape: &Shape, bounds: &[Bound], column: usize) -> bool {
-    let collation = shape.table.columns[column].collation;
-    let part = |bound: &Bound| {
+fn excludes_all_values(layout: &TableLayout, bounds: &[ColumnPredicate], column: usize) -> bool {
+    let collation = layout.table.columns[column].collation;
+    let part = |bound: &ColumnPredicate| {
         let value = bound.values.as_ref().and_then(|v| v.first());
-        value.map(|value| value_part(shape, column, value, collation))
+        value.map(|value| key_field_for(layout, column, value, collation))
     };
-    let of: Vec<&Bound> = bounds.iter().filter(|b| b.column == column).collect();
-    let indexed = shape.indexes.iter().any(|i| i.columns.contains(&column));
+    let of: Vec<&ColumnPredicate> = bounds.iter().filter(|b| b.column == column).collect();
+    let indexed = layout.indexes.iter().any(|i| i.columns.contains(&column));
     let wants_null = of.iter().any(|b| b.op == KeyOp::IsNull);
     if wants_null {
-        let takes_null = shape.table.columns[column].not_null.is_none();
-        let also =
-            |b: &&Bound| !matches!(b.op, KeyOp::IsNull | KeyOp::Is | KeyOp::Like | KeyOp::Or);
+        let takes_null = layout.table.columns[column].not_null.is_none();
+        let also = |b: &&ColumnPredicate| {
+            !matches!(b.op, KeyOp::IsNull | KeyOp::Is | KeyOp::Like | KeyOp::Or)
+        };
         return !takes_null || of.iter().any(also);
     }
-    let null = |b: &Bound| {
+    let null = |b: &ColumnPredicate| {
         !matches!(b.op, KeyOp::Is | KeyOp::IsNotNull | KeyOp::Or)
             && part(b).is_some_and(|p| p.is_null())
     };
@@ -83,9 +90,9 @@ fn excludes(shape: &Shape, bounds: &[Bound], column: usize) -> bool {
     let listed = of.iter().find(|b| b.op == KeyOp::In && indexed);
     if let Some(of_values) = equal.or(listed) {
         let values = of_values.values.iter().flatten();
-        let mut parts = values.map(|value| value_part(shape, column, value, collation));
+        let mut parts = values.map(|value| key_field_for(layout, column, value, collation));
         return !parts.any(|candidate| {
-            !candidate.is_null() && of.iter().all(|b| passes(shape, b, &candidate))
+            !candidate.is_null() && of.iter().all(|b| satisfies(layout, b, &candidate))
         });
     }
     if !indexed {
@@ -105,15 +112,19 @@ fn excludes(shape: &Shape, bounds: &[Bound], column: usize) -> bool {
 }
 
 /// Whether a value passes a condition.
-pub(crate) fn passes(shape: &Shape, bound: &Bound, candidate: &Part) -> bool {
-    let collation = shape.table.columns[bound.column].collation;
+pub(crate) fn satisfies(
+    layout: &TableLayout,
+    bound: &ColumnPredicate,
+    candidate: &KeyField,
+) -> bool {
+    let collation = layout.table.columns[bound.column].collation;
     if bound.op == KeyOp::Or {
-        return bound.any_arm(|arm| passes(shape, arm, candidate));
+        return bound.any_arm(|arm| satisfies(layout, arm, candidate));
     }
     let values = bound.values.as_deref().unwrap_or(&[]);
     let mut parts = values
         .iter()
-        .map(|value| value_part(shape, bound.column, value, collation));
+        .map(|value| key_field_for(layout, bound.column, value, collation));
     match bound.op {
         KeyOp::Eq | KeyOp::In | KeyOp::Is => parts.any(|part| part == *candidate),
         KeyOp::Lt => parts.next().is_none_or(|part| *candidate < part),

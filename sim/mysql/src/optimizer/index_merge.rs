@@ -8,24 +8,24 @@ use rowlock_model::schedule::SessionId;
 
 use super::access_path::{candidates, is_covered};
 use super::cost;
-use super::range::{Bound, KeyRange};
-use super::sargable::helps;
+use super::range::{ColumnPredicate, KeyRange};
+use super::sargable::is_index_compatible;
 use crate::exec::handler::Handler;
-use crate::storage::journal::Scanning;
-use crate::storage::layout::{IndexShape, Shape};
+use crate::storage::journal::ScanState;
+use crate::storage::layout::{IndexLayout, TableLayout};
 use crate::storage::scan::ScanStop;
 use crate::storage::store::Store;
-use rowlock_sql_mysql_sqlite::exec::storage::{Access, Purpose, Scan, SourcePlan, Stop};
+use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, Purpose, Scan, SourcePlan, Stop};
 use rowlock_sql_mysql_sqlite::plan::query::{ArmCondition, KeyCondition, KeyOp, RangeKind};
 
 /// The way through several indexes to the rows of an entry, if the server takes it.
-pub(crate) fn access(
+pub(crate) fn index_merge_access(
     store: &Store,
     plan: &SourcePlan<'_>,
     entry: usize,
-    shape: &Shape,
+    layout: &TableLayout,
     all: usize,
-) -> Option<Access> {
+) -> Option<AccessPath> {
     let range = &plan.source.range[entry];
     let RangeKind::Table(table) = &range.kind else {
         return None;
@@ -37,27 +37,28 @@ pub(crate) fn access(
         let mut parts = Vec::new();
         let fits = |part: &ArmCondition| {
             let column = &table.columns[part.column];
-            helps(part.op, part.by, &column.ty, column.collation)
+            is_index_compatible(part.op, part.by, &column.ty, column.collation)
         };
         if !condition.union.iter().flatten().all(fits) {
             return None;
         }
         for arm in &condition.union {
-            let bounds = bounds_of(at, arm, &values);
-            let ways = candidates(store, shape, range, &bounds, reads);
-            let best = ways.iter().min_by_key(|way| (way.rows, way.index))?;
-            merged.push(shape.indexes[best.index].declared);
+            let bounds = arm_bounds(at, arm, &values);
+            let paths = candidates(store, layout, range, &bounds, reads);
+            let best = paths.iter().min_by_key(|path| (path.rows, path.index))?;
+            merged.push(layout.indexes[best.index].declared);
             parts.push((best.index == 0, best.rows as u64));
         }
-        let covers = |index: &IndexShape| is_covered(shape, index, range);
-        let covered = reads && shape.indexes.iter().any(covers);
+        let covers = |index: &IndexLayout| is_covered(layout, index, range);
+        let covered = reads && layout.indexes.iter().any(covers);
         let several = merged.iter().any(|index| *index != merged[0]);
-        let merges = several && cost::merges(store.flavour.server, &parts, all as u64, covered);
-        merges.then_some(Access {
+        let merges =
+            several && cost::prefers_index_merge(store.flavor.server, &parts, all as u64, covered);
+        merges.then_some(AccessPath {
             conditions: vec![at],
-            merged,
-            index: shape.clustered().declared,
-            ..Access::all()
+            merge_indexes: merged,
+            index: layout.clustered().declared,
+            ..AccessPath::full_scan()
         })
     };
     let conditions = range.conditions.iter().enumerate();
@@ -66,8 +67,8 @@ pub(crate) fn access(
 }
 
 /// The comparisons of an arm, with their values.
-fn bounds_of(condition: usize, arm: &[ArmCondition], values: &[Value]) -> Vec<Bound> {
-    let bound = |part: &ArmCondition| Bound {
+fn arm_bounds(condition: usize, arm: &[ArmCondition], values: &[Value]) -> Vec<ColumnPredicate> {
+    let bound = |part: &ArmCondition| ColumnPredicate {
         condition,
         column: part.column,
         op: part.op,
@@ -79,23 +80,23 @@ fn bounds_of(condition: usize, arm: &[ArmCondition], values: &[Value]) -> Vec<Bo
 
 impl Handler<'_> {
     /// The scans of the indexes through which the rows of a scan are found.
-    pub(crate) fn parts(&mut self, scan: &Scan<'_>) -> Result<Vec<Scanning>, Stop> {
+    pub(crate) fn index_merge_scans(&mut self, scan: &Scan<'_>) -> Result<Vec<ScanState>, Stop> {
         let mut parts = Vec::new();
         let [at] = scan.access.conditions[..] else {
             return Ok(parts);
         };
         let arms = &scan.entry.conditions[at].union;
-        for (arm, index) in arms.iter().zip(&scan.access.merged) {
-            let access = Access {
+        for (arm, index) in arms.iter().zip(&scan.access.merge_indexes) {
+            let access = AccessPath {
                 index: *index,
                 lookup: false,
-                ..Access::all()
+                ..AccessPath::full_scan()
             };
-            let mut plan = self.plan_of(scan, &access, &bounds_of(at, arm, &scan.bounds[0]))?;
-            plan.bounded = true;
+            let mut plan = self.scan_plan(scan, &access, &arm_bounds(at, arm, &scan.bounds[0]))?;
+            plan.is_range_access = true;
             plan.constant = false;
             plan.semi_consistent = false;
-            parts.push(Scanning::new(plan));
+            parts.push(ScanState::new(plan));
         }
         Ok(parts)
     }
@@ -106,22 +107,22 @@ impl Store {
     ///
     /// # Errors
     /// As [`scan_next`](Store::scan_next): called again, it goes on where it waited.
-    pub(crate) fn gather(
+    pub(crate) fn collect_merged_keys(
         &mut self,
         session: SessionId,
-        scan: &mut Scanning,
+        scan: &mut ScanState,
     ) -> Result<(), ScanStop> {
-        while let Some(part) = scan.parts.first_mut() {
+        while let Some(part) = scan.merge_scans.first_mut() {
             match self.scan_next(session, &part.plan, &mut part.cursor)? {
-                Some(found) => scan.found.push(found.key),
+                Some(found) => scan.merged_keys.push(found.key),
                 None => {
-                    scan.parts.remove(0);
+                    scan.merge_scans.remove(0);
                 }
             }
         }
-        scan.found.sort();
-        scan.found.dedup();
-        let rows = std::mem::take(&mut scan.found).into_iter();
+        scan.merged_keys.sort();
+        scan.merged_keys.dedup();
+        let rows = std::mem::take(&mut scan.merged_keys).into_iter();
         scan.plan.ranges = rows.map(|key| KeyRange::Exact(key.0.to_vec())).collect();
         Ok(())
     }

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use rowlock_model::Value;
 use rust_decimal::Decimal;
 
-use super::impossible_where::passes;
-use crate::storage::key::{Key, Part};
-use crate::storage::layout::{IndexShape, Shape};
+use super::impossible_where::satisfies;
+use crate::storage::key::{Key, KeyField};
+use crate::storage::layout::{IndexLayout, TableLayout};
 use rowlock_sql_mysql_sqlite::plan::query::KeyOp;
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
-use rowlock_sql_mysql_sqlite::value::{as_datetime, as_float, number_of_text};
+use rowlock_sql_mysql_sqlite::value::{as_datetime, as_float, parse_numeric_prefix};
 
 /// A part of an index.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -19,13 +19,13 @@ pub enum KeyRange {
     /// All records.
     All,
     /// Records whose keys begin with these fields.
-    Exact(Vec<Part>),
+    Exact(Vec<KeyField>),
     /// Records between two prefixes of keys; `true` includes those that begin with the prefix.
     Between {
         /// The lower end.
-        low: Option<(Vec<Part>, bool)>,
+        low: Option<(Vec<KeyField>, bool)>,
         /// The upper end.
-        high: Option<(Vec<Part>, bool)>,
+        high: Option<(Vec<KeyField>, bool)>,
     },
 }
 
@@ -54,7 +54,7 @@ impl KeyRange {
     }
 
     /// The lower end.
-    pub(crate) fn low(&self) -> Option<(&[Part], bool)> {
+    pub(crate) fn low(&self) -> Option<(&[KeyField], bool)> {
         match self {
             KeyRange::All => None,
             KeyRange::Exact(parts) => Some((parts, true)),
@@ -63,7 +63,7 @@ impl KeyRange {
     }
 
     /// The upper end.
-    pub(crate) fn high(&self) -> Option<(&[Part], bool)> {
+    pub(crate) fn high(&self) -> Option<(&[KeyField], bool)> {
         match self {
             KeyRange::All => None,
             KeyRange::Exact(parts) => Some((parts, true)),
@@ -91,7 +91,7 @@ impl KeyRange {
 
 /// A condition on a column with the values of its operands, if they are known.
 #[derive(Clone, Debug)]
-pub struct Bound {
+pub struct ColumnPredicate {
     /// Its place among the entry's conditions.
     pub condition: usize,
     /// The column.
@@ -104,15 +104,15 @@ pub struct Bound {
     pub arms: Vec<Vec<(KeyOp, usize)>>,
 }
 
-impl Bound {
+impl ColumnPredicate {
     /// What it is a choice of: the arms of [`KeyOp::Or`], below or above for [`KeyOp::Ne`].
-    fn alternatives(&self) -> Vec<Vec<Bound>> {
+    fn alternatives(&self) -> Vec<Vec<ColumnPredicate>> {
         if self.op == KeyOp::Ne {
-            let side = |op| vec![Bound { op, ..self.clone() }];
+            let side = |op| vec![ColumnPredicate { op, ..self.clone() }];
             return vec![side(KeyOp::Lt), side(KeyOp::Gt)];
         }
         let values = self.values.as_deref().unwrap_or(&[]);
-        let bound = |(op, at): &(KeyOp, usize)| Bound {
+        let bound = |(op, at): &(KeyOp, usize)| ColumnPredicate {
             condition: self.condition,
             column: self.column,
             op: *op,
@@ -124,7 +124,7 @@ impl Bound {
     }
 
     /// Whether one of its arms passes.
-    pub(crate) fn any_arm(&self, passes: impl Fn(&Bound) -> bool) -> bool {
+    pub(crate) fn any_arm(&self, passes: impl Fn(&ColumnPredicate) -> bool) -> bool {
         self.alternatives()
             .iter()
             .any(|arm| arm.iter().all(&passes))
@@ -133,35 +133,37 @@ impl Bound {
 
 /// A condition on a column of an index.
 #[derive(Clone, Debug)]
-pub struct Filter {
+pub struct KeyFilter {
     /// Which field of the key.
     pub field: usize,
     /// How it is compared.
     pub op: KeyOp,
     /// What with.
-    pub parts: Vec<Part>,
+    pub parts: Vec<KeyField>,
     /// See [`Bound::arms`].
     pub arms: Vec<Vec<(KeyOp, usize)>>,
 }
 
-impl Filter {
+impl KeyFilter {
     /// Whether a key passes.
     pub(crate) fn passes(&self, key: &Key) -> bool {
         let field = key.0[self.field].ascending();
         if self.op == KeyOp::Or {
             let part = |at: usize| self.parts.get(at).map(std::slice::from_ref);
-            let holds = |(op, at): &(KeyOp, usize)| test(*op, field, part(*at).unwrap_or_default());
+            let holds = |(op, at): &(KeyOp, usize)| {
+                compare_field(*op, field, part(*at).unwrap_or_default())
+            };
             return self.arms.iter().any(|arm| arm.iter().all(holds));
         }
-        test(self.op, field, &self.parts)
+        compare_field(self.op, field, &self.parts)
     }
 }
 
 /// Whether a field passes a comparison.
-fn test(op: KeyOp, field: &Part, parts: &[Part]) -> bool {
+fn compare_field(op: KeyOp, field: &KeyField, parts: &[KeyField]) -> bool {
     let first = parts.first();
-    let compares = |wanted: fn(Ordering) -> bool| {
-        !field.is_null() && first.is_some_and(|part| wanted(field.cmp(part)))
+    let compares = |accepts: fn(Ordering) -> bool| {
+        !field.is_null() && first.is_some_and(|part| accepts(field.cmp(part)))
     };
     match op {
         KeyOp::Eq => compares(Ordering::is_eq),
@@ -187,37 +189,43 @@ pub(crate) fn like_prefix(pattern: &Value) -> Option<String> {
 }
 
 /// The ranges of an index that conditions with known values bound, in the order of the scan.
-pub fn ranges(shape: &Shape, index: &IndexShape, bounds: &[Bound], reverse: bool) -> Vec<KeyRange> {
-    let mut prefixes: Vec<Vec<Part>> = vec![Vec::new()];
+pub fn ranges(
+    layout: &TableLayout,
+    index: &IndexLayout,
+    bounds: &[ColumnPredicate],
+    reverse: bool,
+) -> Vec<KeyRange> {
+    let mut prefixes: Vec<Vec<KeyField>> = vec![Vec::new()];
     let mut exact = true;
-    let mut ends: BTreeMap<Vec<Part>, Vec<Ends>> = BTreeMap::new();
+    let mut ends: BTreeMap<Vec<KeyField>, Vec<Endpoints>> = BTreeMap::new();
     for (at, column) in index.columns.iter().enumerate() {
         // A whole unique key: what comes behind it does not narrow the range.
         let whole = index.unique && at == index.declared_columns;
-        if whole && !prefixes.iter().flatten().any(Part::is_null) {
+        if whole && !prefixes.iter().flatten().any(KeyField::is_null) {
             break;
         }
         let mut of = bounds.iter().filter(|b| b.column == *column);
-        let field = Field {
+        let field = IndexColumn {
             descending: index.descending[at],
-            is_cut: index.prefixes[at].is_some(),
+            is_prefix: index.prefixes[at].is_some(),
         };
-        let part = |value: &Value| index.ascending_part(at, &fitting(shape, *column, value));
+        let part =
+            |value: &Value| index.ascending_field(at, &coerce_to_column(layout, *column, value));
         let equal = of
             .clone()
             .find(|b| matches!(b.op, KeyOp::Eq | KeyOp::Is | KeyOp::IsNull | KeyOp::In));
         if let Some(bound) = equal {
             let values = bound.values.as_deref().unwrap_or(&[]);
-            let mut parts: Vec<Part> = match bound.op {
-                KeyOp::IsNull => vec![Part::Null],
+            let mut parts: Vec<KeyField> = match bound.op {
+                KeyOp::IsNull => vec![KeyField::Null],
                 KeyOp::Is => values.iter().map(part).collect(),
                 _ => values.iter().filter(|v| !v.is_null()).map(part).collect(),
             };
-            if bound.op != KeyOp::IsNull && !field.is_cut {
-                parts.retain(|part| of.clone().all(|b| passes(shape, b, part)));
+            if bound.op != KeyOp::IsNull && !field.is_prefix {
+                parts.retain(|part| of.clone().all(|b| satisfies(layout, b, part)));
             }
             for part in &mut parts {
-                *part = std::mem::replace(part, Part::Null).directed(field.descending);
+                *part = std::mem::replace(part, KeyField::Null).with_direction(field.descending);
             }
             parts.sort();
             parts.dedup();
@@ -241,7 +249,7 @@ pub fn ranges(shape: &Shape, index: &IndexShape, bounds: &[Bound], reverse: bool
             }
             continue;
         }
-        let nullable = shape
+        let nullable = layout
             .table
             .columns
             .get(*column)
@@ -249,10 +257,11 @@ pub fn ranges(shape: &Shape, index: &IndexShape, bounds: &[Bound], reverse: bool
         if of.next().is_some() {
             exact = false;
             for prefix in &prefixes {
-                let these: Vec<&Bound> = bounds.iter().filter(|b| b.column == *column).collect();
+                let these: Vec<&ColumnPredicate> =
+                    bounds.iter().filter(|b| b.column == *column).collect();
                 let mut ranges = column_ranges(prefix, &these, nullable, field, &part);
                 for range in &mut ranges {
-                    extend(shape, index, bounds, prefix.len() + 1, range);
+                    extend_endpoints(layout, index, bounds, prefix.len() + 1, range);
                 }
                 ends.insert(prefix.clone(), ranges);
             }
@@ -260,7 +269,7 @@ pub fn ranges(shape: &Shape, index: &IndexShape, bounds: &[Bound], reverse: bool
         break;
     }
     let mut ranges: Vec<KeyRange> = if exact {
-        let range = |prefix: Vec<Part>| {
+        let range = |prefix: Vec<KeyField>| {
             if prefix.is_empty() {
                 KeyRange::All
             } else {
@@ -269,7 +278,7 @@ pub fn ranges(shape: &Shape, index: &IndexShape, bounds: &[Bound], reverse: bool
         };
         prefixes.into_iter().map(range).collect()
     } else {
-        let range = |(low, high): Ends| match (low, high) {
+        let range = |(low, high): Endpoints| match (low, high) {
             (Some((from, true)), Some((to, true))) if from == to => KeyRange::Exact(from),
             (low, high) => KeyRange::Between { low, high },
         };
@@ -283,47 +292,47 @@ pub fn ranges(shape: &Shape, index: &IndexShape, bounds: &[Bound], reverse: bool
 
 /// How an index has a column.
 #[derive(Clone, Copy, Debug)]
-struct Field {
+struct IndexColumn {
     /// In descending order.
     descending: bool,
     /// Only its begin.
-    is_cut: bool,
+    is_prefix: bool,
 }
 
 /// One end of a range: a prefix of keys, and whether those that begin with it are in the range.
-type End = (Vec<Part>, bool);
+type Endpoint = (Vec<KeyField>, bool);
 
 /// The lower and the upper end.
-type Ends = (Option<End>, Option<End>);
+type Endpoints = (Option<Endpoint>, Option<Endpoint>);
 
 /// The ranges of one column behind a prefix, ascending; those that meet are one.
 fn column_ranges(
-    prefix: &[Part],
-    bounds: &[&Bound],
+    prefix: &[KeyField],
+    bounds: &[&ColumnPredicate],
     nullable: bool,
-    field: Field,
-    part: &impl Fn(&Value) -> Part,
-) -> Vec<Ends> {
-    let (unions, plain): (Vec<&Bound>, Vec<&Bound>) = bounds
+    field: IndexColumn,
+    part: &impl Fn(&Value) -> KeyField,
+) -> Vec<Endpoints> {
+    let (unions, plain): (Vec<&ColumnPredicate>, Vec<&ColumnPredicate>) = bounds
         .iter()
         .partition(|b| matches!(b.op, KeyOp::Or | KeyOp::Ne));
-    let mut choices: Vec<Vec<Bound>> = vec![plain.into_iter().cloned().collect()];
+    let mut choices: Vec<Vec<ColumnPredicate>> = vec![plain.into_iter().cloned().collect()];
     for union in unions {
-        let with = |known: &Vec<Bound>| {
+        let with = |known: &Vec<ColumnPredicate>| {
             let arms = union.alternatives().into_iter();
             let longer = arms.map(|arm| known.iter().cloned().chain(arm).collect());
-            longer.collect::<Vec<Vec<Bound>>>()
+            longer.collect::<Vec<Vec<ColumnPredicate>>>()
         };
         choices = choices.iter().flat_map(with).collect();
     }
-    let mut ranges: Vec<Ends> = Vec::new();
+    let mut ranges: Vec<Endpoints> = Vec::new();
     for choice in &choices {
-        let equal = |b: &&Bound| b.op == KeyOp::Eq;
+        let equal = |b: &&ColumnPredicate| b.op == KeyOp::Eq;
         // An equality is a range with one value.
         let mut both = choice.clone();
         for bound in choice.iter().filter(equal) {
             for op in [KeyOp::Ge, KeyOp::Le] {
-                both.push(Bound {
+                both.push(ColumnPredicate {
                     op,
                     ..bound.clone()
                 });
@@ -333,10 +342,10 @@ fn column_ranges(
         ranges.extend(range.filter(|(low, high)| !is_empty(low, high)));
     }
     ranges.sort_by(|(a, _), (b, _)| a.as_ref().map(low_key).cmp(&b.as_ref().map(low_key)));
-    let mut merged: Vec<Ends> = Vec::new();
+    let mut merged: Vec<Endpoints> = Vec::new();
     for (low, high) in ranges {
         match merged.last_mut() {
-            Some((_, end)) if meets(end, &low) => {
+            Some((_, end)) if overlaps_or_touches(end, &low) => {
                 if ends_later(&high, end) {
                     *end = high;
                 }
@@ -348,12 +357,12 @@ fn column_ranges(
 }
 
 /// Lower ends in their order: an inclusive one comes first.
-fn low_key((parts, inclusive): &End) -> (&[Part], bool) {
+fn low_key((parts, inclusive): &Endpoint) -> (&[KeyField], bool) {
     (parts, !inclusive)
 }
 
 /// Whether the wrong end comes first.
-fn is_empty(low: &Option<End>, high: &Option<End>) -> bool {
+fn is_empty(low: &Option<Endpoint>, high: &Option<Endpoint>) -> bool {
     match (low, high) {
         (Some((low, from)), Some((high, to))) if low.len() == high.len() => {
             low > high || (low == high && !(*from && *to))
@@ -363,14 +372,14 @@ fn is_empty(low: &Option<End>, high: &Option<End>) -> bool {
 }
 
 /// Whether a range that begins at `low` meets one that ends at `high`.
-fn meets(high: &Option<End>, low: &Option<End>) -> bool {
+fn overlaps_or_touches(high: &Option<Endpoint>, low: &Option<Endpoint>) -> bool {
     match (high, low) {
         (Some((high, to)), Some((low, from))) => low < high || (low == high && (*to || *from)),
         _ => true,
     }
 }
 
-fn ends_later(one: &Option<End>, other: &Option<End>) -> bool {
+fn ends_later(one: &Option<Endpoint>, other: &Option<Endpoint>) -> bool {
     match (one, other) {
         (_, None) => false,
         (None, _) => true,
@@ -380,22 +389,22 @@ fn ends_later(one: &Option<End>, other: &Option<End>) -> bool {
 
 /// The range of one column behind a prefix; `None` if nothing is in it.
 fn column_range<'b>(
-    prefix: &[Part],
-    bounds: impl Iterator<Item = &'b Bound>,
+    prefix: &[KeyField],
+    bounds: impl Iterator<Item = &'b ColumnPredicate>,
     nullable: bool,
-    field: Field,
-    part: &impl Fn(&Value) -> Part,
-) -> Option<Ends> {
-    let with = |part: Part| {
+    field: IndexColumn,
+    part: &impl Fn(&Value) -> KeyField,
+) -> Option<Endpoints> {
+    let with = |part: KeyField| {
         let mut parts = prefix.to_vec();
         parts.push(part);
         parts
     };
-    let mut low: Option<(Part, bool)> = nullable.then_some((Part::Null, false));
-    let mut high: Option<(Part, bool)> = None;
+    let mut low: Option<(KeyField, bool)> = nullable.then_some((KeyField::Null, false));
+    let mut high: Option<(KeyField, bool)> = None;
     for bound in bounds {
         if bound.op == KeyOp::IsNull {
-            (low, high) = (Some((Part::Null, true)), Some((Part::Null, true)));
+            (low, high) = (Some((KeyField::Null, true)), Some((KeyField::Null, true)));
             continue;
         }
         let value = bound.values.as_deref().and_then(|v| v.first());
@@ -404,10 +413,12 @@ fn column_range<'b>(
         }
         let Some(value) = value else { continue };
         let end = part(value);
-        let tighter_low =
-            |low: &Option<(Part, bool)>, end: &Part| low.as_ref().is_none_or(|(l, _)| end > l);
-        let tighter_high =
-            |high: &Option<(Part, bool)>, end: &Part| high.as_ref().is_none_or(|(h, _)| end < h);
+        let tighter_low = |low: &Option<(KeyField, bool)>, end: &KeyField| {
+            low.as_ref().is_none_or(|(l, _)| end > l)
+        };
+        let tighter_high = |high: &Option<(KeyField, bool)>, end: &KeyField| {
+            high.as_ref().is_none_or(|(h, _)| end < h)
+        };
         match bound.op {
             KeyOp::Gt if low.as_ref().is_none_or(|(l, _)| end >= *l) => low = Some((end, false)),
             KeyOp::Ge if tighter_low(&low, &end) => low = Some((end, true)),
@@ -424,9 +435,9 @@ fn column_range<'b>(
         }
     }
     // What a part of a column begins with says nothing of the rest of it.
-    let whole = |(end, inclusive): (Part, bool)| {
-        let inclusive = inclusive || (field.is_cut && !end.is_null());
-        (end.directed(field.descending), inclusive)
+    let whole = |(end, inclusive): (KeyField, bool)| {
+        let inclusive = inclusive || (field.is_prefix && !end.is_null());
+        (end.with_direction(field.descending), inclusive)
     };
     let (low, high) = match field.descending {
         true => (high.map(whole), low.map(whole)),
@@ -439,31 +450,38 @@ fn column_range<'b>(
 }
 
 /// An end that is in the range goes on with the ends of the columns behind.
-fn extend(shape: &Shape, index: &IndexShape, bounds: &[Bound], behind: usize, range: &mut Ends) {
+fn extend_endpoints(
+    layout: &TableLayout,
+    index: &IndexLayout,
+    bounds: &[ColumnPredicate],
+    first_column: usize,
+    range: &mut Endpoints,
+) {
     let (low, high) = range;
-    for (at, column) in index.columns.iter().enumerate().skip(behind) {
-        let field = Field {
+    for (at, column) in index.columns.iter().enumerate().skip(first_column) {
+        let field = IndexColumn {
             descending: index.descending[at],
-            is_cut: index.prefixes[at].is_some(),
+            is_prefix: index.prefixes[at].is_some(),
         };
         let of = bounds.iter().filter(|b| b.column == *column);
-        let part = |value: &Value| index.ascending_part(at, &fitting(shape, *column, value));
-        let equal = |b: &Bound| {
+        let part =
+            |value: &Value| index.ascending_field(at, &coerce_to_column(layout, *column, value));
+        let equal = |b: &ColumnPredicate| {
             matches!(b.op, KeyOp::Eq) && b.values.as_ref().is_some_and(|v| v.len() == 1)
         };
-        let mut ends: Ends = (None, None);
+        let mut ends: Endpoints = (None, None);
         if let Some(bound) = of.clone().find(|b| equal(b)) {
             let end = bound
                 .values
                 .iter()
                 .flatten()
-                .map(|v| (vec![part(v).directed(field.descending)], true))
+                .map(|v| (vec![part(v).with_direction(field.descending)], true))
                 .next();
             ends = (end.clone(), end);
         } else if let Some((from, to)) = column_range(&[], of, false, field, &part) {
             ends = (from, to);
         }
-        let grow = |end: &mut Option<End>, by: Option<End>| match (end, by) {
+        let grow = |end: &mut Option<Endpoint>, by: Option<Endpoint>| match (end, by) {
             (Some((parts, inclusive @ true)), Some((more, included))) => {
                 parts.extend(more);
                 *inclusive = included;
@@ -486,22 +504,22 @@ fn extend(shape: &Shape, index: &IndexShape, bounds: &[Bound], behind: usize, ra
 }
 
 /// A value as a part of a key that has the column.
-pub(crate) fn value_part(
-    shape: &Shape,
+pub(crate) fn key_field_for(
+    layout: &TableLayout,
     column: usize,
     value: &Value,
     collation: Collation,
-) -> Part {
-    Part::of(&fitting(shape, column, value), collation)
+) -> KeyField {
+    KeyField::from_value(&coerce_to_column(layout, column, value), collation)
 }
 
 /// A value as the column would have it, where that keeps its order: a text that is compared with a number or a
 /// point in time, a number of another kind.
-fn fitting(shape: &Shape, column: usize, value: &Value) -> Value {
-    if let Some(place) = shape.enum_place(column, value) {
-        return Value::Int(place);
+fn coerce_to_column(layout: &TableLayout, column: usize, value: &Value) -> Value {
+    if let Some(ordinal) = layout.enum_ordinal(column, value) {
+        return Value::Int(ordinal);
     }
-    let ty = shape.table.columns.get(column).map(|c| &c.ty);
+    let ty = layout.table.columns.get(column).map(|c| &c.ty);
     match (ty, value) {
         (
             Some(DeclaredType::Date | DeclaredType::DateTime(_) | DeclaredType::Timestamp(_)),
@@ -509,18 +527,18 @@ fn fitting(shape: &Shape, column: usize, value: &Value) -> Value {
         ) => as_datetime(value).map_or_else(|| value.clone(), Value::Timestamp),
         (Some(ty), value) if ty.is_number() => {
             let number = match value {
-                Value::Text(text) => number_of_text(text).0,
-                Value::Bytes(bytes) => number_of_text(&String::from_utf8_lossy(bytes)).0,
+                Value::Text(text) => parse_numeric_prefix(text).0,
+                Value::Bytes(bytes) => parse_numeric_prefix(&String::from_utf8_lossy(bytes)).0,
                 other => other.clone(),
             };
-            of_kind(ty, number)
+            coerce_number(ty, number)
         }
         _ => value.clone(),
     }
 }
 
 /// A number of the kind that a column holds; parts of keys are compared within one kind.
-fn of_kind(ty: &DeclaredType, number: Value) -> Value {
+fn coerce_number(ty: &DeclaredType, number: Value) -> Value {
     let is_float = matches!(ty, DeclaredType::Float | DeclaredType::Double);
     match number {
         Value::Int(_) | Value::Decimal(_) if is_float => Value::Float(as_float(&number)),
@@ -533,15 +551,21 @@ fn of_kind(ty: &DeclaredType, number: Value) -> Value {
 }
 
 /// The conditions on columns of an index, as tests of its keys.
-pub fn filters(shape: &Shape, index: &IndexShape, bounds: &[Bound]) -> Vec<Filter> {
-    let filter = |bound: &Bound| {
+pub fn filters(
+    layout: &TableLayout,
+    index: &IndexLayout,
+    bounds: &[ColumnPredicate],
+) -> Vec<KeyFilter> {
+    let filter = |bound: &ColumnPredicate| {
         let field = index.columns.iter().position(|c| *c == bound.column)?;
         if index.prefixes[field].is_some() {
             return None;
         }
         let collation = index.collations[field];
-        let part = |value: &Value| Part::of(&fitting(shape, bound.column, value), collation);
-        Some(Filter {
+        let part = |value: &Value| {
+            KeyField::from_value(&coerce_to_column(layout, bound.column, value), collation)
+        };
+        Some(KeyFilter {
             field,
             op: bound.op,
             parts: bound.values.as_ref()?.iter().map(part).collect(),

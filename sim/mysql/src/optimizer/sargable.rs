@@ -1,6 +1,6 @@
 //! Which conditions can bound an index.
 
-use super::range::Bound;
+use super::range::ColumnPredicate;
 use crate::storage::store::Store;
 use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
 use rowlock_sql_mysql_sqlite::exec::storage::{Purpose, SourcePlan};
@@ -9,37 +9,45 @@ use rowlock_sql_mysql_sqlite::plan::query::{Body, KeyCondition, KeyOp, Query, Ra
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 
 /// The conditions of an entry that can bound an index once the entries in `bound` are read.
-pub(crate) fn usable(store: &Store, plan: &SourcePlan<'_>, entry: usize, bound: u64) -> Vec<Bound> {
+pub(crate) fn sargable_predicates(
+    store: &Store,
+    plan: &SourcePlan<'_>,
+    entry: usize,
+    bound: u64,
+) -> Vec<ColumnPredicate> {
     let range = &plan.source.range[entry];
     let RangeKind::Table(table) = &range.kind else {
         return Vec::new();
     };
     let mut bounds = Vec::new();
     let tests_rows =
-        store.flavour.tests_subselects_by_row() && plan.purposes[entry] != Purpose::Read;
-    let late = store.flavour.derives_late() && plan.purposes[entry] != Purpose::Read;
+        store.flavor.evaluates_subqueries_per_row() && plan.purposes[entry] != Purpose::Read;
+    let late = store.flavor.materializes_derived_late() && plan.purposes[entry] != Purpose::Read;
     for (at, condition) in range.conditions.iter().enumerate() {
         let Some(column) = condition.column else {
             continue;
         };
         // The rows of a sub-select that is run once can be looked up one by one.
-        let known = condition.subselect.as_ref().is_none_or(|plan| plan.once);
+        let known = condition
+            .subquery
+            .as_ref()
+            .is_none_or(|plan| plan.uncorrelated);
         let by_row = |plan: &SubPlan| tests_rows && !reads_table(&plan.query, table.id);
-        let known = known && !condition.subselect.as_deref().is_some_and(by_row);
+        let known = known && !condition.subquery.as_deref().is_some_and(by_row);
         let fits = condition.uses & !bound == 0
             && known
-            && !is_useless(store, condition.op, column, table)
+            && !is_unselective(store, condition.op, column, table)
             && !(late && is_row_comparison(plan, condition))
             && !(plan.purposes[entry] != Purpose::Read && is_exists(plan, condition))
             && !(late && condition.operands.iter().any(reads_derived))
-            && helps(
+            && is_index_compatible(
                 condition.op,
                 condition.by,
                 &table.columns[column].ty,
                 table.columns[column].collation,
             );
         if fits {
-            bounds.push(Bound {
+            bounds.push(ColumnPredicate {
                 condition: at,
                 column,
                 op: condition.op,
@@ -58,10 +66,10 @@ pub(crate) fn usable(store: &Store, plan: &SourcePlan<'_>, entry: usize, bound: 
 
 /// Whether a condition leaves (nearly) all rows: `IS NOT NULL` where nothing is NULL; for MariaDB also `<>` on a
 /// column that is unique.
-fn is_useless(store: &Store, op: KeyOp, column: usize, table: &Table) -> bool {
+fn is_unselective(store: &Store, op: KeyOp, column: usize, table: &Table) -> bool {
     match op {
         KeyOp::IsNotNull => table.columns[column].not_null.is_some(),
-        KeyOp::Ne if store.flavour.is_mariadb() => table.indexes.iter().any(|index| {
+        KeyOp::Ne if store.flavor.is_mariadb() => table.indexes.iter().any(|index| {
             index.unique && index.keys.len() == 1 && index.keys[0].column() == Some(column)
         }),
         _ => false,
@@ -109,7 +117,12 @@ fn reads_derived(operand: &Expr) -> bool {
 }
 
 /// Whether the index's order is the order of the comparison.
-pub(crate) fn helps(op: KeyOp, by: Comparison, ty: &DeclaredType, collation: Collation) -> bool {
+pub(crate) fn is_index_compatible(
+    op: KeyOp,
+    by: Comparison,
+    ty: &DeclaredType,
+    collation: Collation,
+) -> bool {
     if matches!(op, KeyOp::IsNull | KeyOp::IsNotNull) {
         return true;
     }

@@ -9,24 +9,24 @@ use std::sync::Arc;
 
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
-use rowlock_sql_mysql_sqlite::catalog::Reference;
+use rowlock_sql_mysql_sqlite::catalog::ReferentialAction;
 use rowlock_sql_mysql_sqlite::plan::program::Event;
 use rowlock_sql_mysql_sqlite::plan::{Ddl, Plan, TableUse};
 
-use crate::exec::program::events;
-use crate::lock::mdl::MetaMode;
+use crate::exec::program::trigger_events;
+use crate::lock::mdl::MdlMode;
 use crate::storage::object::name;
 use crate::storage::store::Store;
 
 /// Tables with the events that they were looked at for, and the locks that follow.
 #[derive(Default)]
-struct Found {
-    changed: Vec<(Arc<str>, Event)>,
-    locks: Vec<(Arc<str>, MetaMode)>,
+struct ForeignKeyLocks {
+    visited: Vec<(Arc<str>, Event)>,
+    locks: Vec<(Arc<str>, MdlMode)>,
 }
 
-impl Found {
-    fn lock(&mut self, table: &Arc<str>, mode: MetaMode) {
+impl ForeignKeyLocks {
+    fn lock(&mut self, table: &Arc<str>, mode: MdlMode) {
         let lock = (Arc::clone(table), mode);
         if !self.locks.contains(&lock) {
             self.locks.push(lock);
@@ -36,12 +36,12 @@ impl Found {
 
 impl Store {
     /// The metadata locks that a statement takes because of foreign keys.
-    pub(crate) fn locks_of_relatives(&self, plan: &Plan) -> Vec<(Arc<str>, MetaMode)> {
-        let mut found = Found::default();
-        let mut events = events(plan);
+    pub(crate) fn foreign_key_locks(&self, plan: &Plan) -> Vec<(Arc<str>, MdlMode)> {
+        let mut found = ForeignKeyLocks::default();
+        let mut events = trigger_events(plan);
         if events.contains(&Event::Insert)
             && events.contains(&Event::Delete)
-            && self.flavour.locks_parents()
+            && self.flavor.locks_parents()
         {
             // A `REPLACE` may be an update.
             events.push(Event::Update);
@@ -49,42 +49,52 @@ impl Store {
         for (table, used) in &plan.tables {
             if *used == TableUse::Write && !table.temporary {
                 for event in &events {
-                    self.relatives(&table.name, *event, &mut found);
+                    self.collect_foreign_key_locks(&table.name, *event, &mut found);
                 }
             }
         }
         found.locks
     }
 
-    fn relatives(&self, table: &Arc<str>, event: Event, found: &mut Found) {
+    fn collect_foreign_key_locks(
+        &self,
+        table: &Arc<str>,
+        event: Event,
+        found: &mut ForeignKeyLocks,
+    ) {
         let change = (Arc::clone(table), event);
-        if found.changed.contains(&change) {
+        if found.visited.contains(&change) {
             return;
         }
-        found.changed.push(change);
-        let parents = self.flavour.locks_parents();
+        found.visited.push(change);
+        let parents = self.flavor.locks_parents();
         if parents
             && event != Event::Delete
-            && let Some(shape) = self.schema().table(table)
+            && let Some(layout) = self.schema().table(table)
         {
-            for key in &shape.table.foreign_keys {
-                found.lock(&key.parent, MetaMode::SharedRead);
+            for key in &layout.table.foreign_keys {
+                found.lock(&key.parent, MdlMode::SharedRead);
             }
         }
-        for (child, at) in self.schema().children(table) {
+        for (child, at) in self.schema().child_tables(table) {
             let key = &child.table.foreign_keys[at];
             let (action, next) = match event {
                 Event::Insert if parents => continue,
-                Event::Insert => (Reference::NoAction, event),
+                Event::Insert => (ReferentialAction::NoAction, event),
                 Event::Update => (key.on_update, Event::Update),
-                Event::Delete if key.on_delete == Reference::Cascade => (key.on_delete, event),
+                Event::Delete if key.on_delete == ReferentialAction::Cascade => {
+                    (key.on_delete, event)
+                }
                 Event::Delete => (key.on_delete, Event::Update),
             };
-            if matches!(action, Reference::Cascade | Reference::SetNull) {
-                found.lock(&child.table.name, MetaMode::SharedWrite);
-                self.relatives(&child.table.name, next, found);
+            if matches!(
+                action,
+                ReferentialAction::Cascade | ReferentialAction::SetNull
+            ) {
+                found.lock(&child.table.name, MdlMode::SharedWrite);
+                self.collect_foreign_key_locks(&child.table.name, next, found);
             } else {
-                found.lock(&child.table.name, MetaMode::SharedRead);
+                found.lock(&child.table.name, MdlMode::SharedRead);
             }
         }
     }
@@ -99,7 +109,7 @@ impl Store {
         };
         let mut children = Vec::new();
         for table in altered {
-            for (child, _) in self.schema().children(table) {
+            for (child, _) in self.schema().child_tables(table) {
                 let name = &child.table.name;
                 if name != table && !children.contains(name) {
                     children.push(Arc::clone(name));
@@ -114,9 +124,13 @@ impl Store {
     ///
     /// # Errors
     /// It would have to wait for such a lock, which is not modelled.
-    pub(crate) fn check_relatives(&mut self, session: SessionId, ddl: &Ddl) -> Result<(), DbError> {
+    pub(crate) fn check_foreign_key_users(
+        &mut self,
+        session: SessionId,
+        ddl: &Ddl,
+    ) -> Result<(), DbError> {
         let children = self.children_of_altered(ddl);
-        if children.is_empty() || self.flavour.locks_parents() {
+        if children.is_empty() || self.flavor.locks_parents() {
             return Ok(());
         }
         for child in &children {
@@ -129,19 +143,19 @@ impl Store {
             .any(|other| {
                 let mut tables = self.trx(other).tables.iter();
                 tables.any(|(table, _)| {
-                    let name = &self.shape(*table).table.name;
+                    let name = &self.layout(*table).table.name;
                     children.contains(name)
                         || self
                             .schema()
-                            .children(name)
+                            .child_tables(name)
                             .iter()
                             .any(|(child, _)| children.contains(&child.table.name))
                 })
             });
         match locked {
             true => {
-                let what = "a change of a table while others use its foreign keys, on MariaDB";
-                Err(DbError::unsupported(what, None))
+                let feature = "a change of a table while others use its foreign keys, on MariaDB";
+                Err(DbError::unsupported(feature, None))
             }
             false => Ok(()),
         }

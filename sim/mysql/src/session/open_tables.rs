@@ -11,34 +11,34 @@ use rowlock_sql_mysql_sqlite::catalog::Table;
 use rowlock_sql_mysql_sqlite::parse::ast::{Statement, TableName};
 use rowlock_sql_mysql_sqlite::plan::program::ProgramKind;
 use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl, TableUse};
-use rowlock_sql_mysql_sqlite::tables_met;
+use rowlock_sql_mysql_sqlite::referenced_tables;
 
-use super::statement::{Halt, Parsed, Planned, metadata_halt};
-use crate::database::InnoDb;
+use super::statement::{Interrupt, ParsedStatement, PlannedStatement, mdl_error_to_interrupt};
+use crate::database::MySql;
 use crate::errors;
 use crate::exec::program::lock_name;
-use crate::lock::mdl::MetaMode;
-use crate::storage::catalog::Names;
-use crate::storage::journal::Run;
-use crate::utility::algorithm::says;
+use crate::lock::mdl::MdlMode;
+use crate::storage::catalog::NameResolver;
+use crate::storage::journal::StatementJournal;
+use crate::utility::algorithm::has_option;
 
 /// A metadata lock that a statement needs.
-type Wanted = (Arc<str>, MetaMode);
+type MdlRequest = (Arc<str>, MdlMode);
 
 /// The locks for such uses of tables.
-pub(crate) fn locks_of(tables: &[(Arc<Table>, TableUse)]) -> Vec<Wanted> {
+pub(crate) fn table_lock_requests(tables: &[(Arc<Table>, TableUse)]) -> Vec<MdlRequest> {
     let stored = tables.iter().filter(|(table, _)| !table.temporary);
     let locks = stored.map(|(table, used)| {
         let mode = match used {
-            TableUse::Read => MetaMode::SharedRead,
-            TableUse::LockingRead | TableUse::Write => MetaMode::SharedWrite,
+            TableUse::Read => MdlMode::SharedRead,
+            TableUse::LockingRead | TableUse::Write => MdlMode::SharedWrite,
         };
         (Arc::clone(&table.name), mode)
     });
     locks.collect()
 }
 
-fn each(tables: impl IntoIterator<Item = Arc<str>>, mode: MetaMode) -> Vec<Wanted> {
+fn requests_in_mode(tables: impl IntoIterator<Item = Arc<str>>, mode: MdlMode) -> Vec<MdlRequest> {
     tables.into_iter().map(|table| (table, mode)).collect()
 }
 
@@ -74,99 +74,104 @@ fn new_names(ddl: &Ddl) -> Vec<Arc<str>> {
     }
 }
 
-impl InnoDb {
+impl MySql {
     /// The tables of a query or a change of rows, in the order of their first mention.
     pub(crate) fn open_tables(
         &mut self,
         session: SessionId,
-        planned: &Planned,
-        run: &mut Run,
-    ) -> Result<(), Halt> {
-        if run.has_tables {
+        planned: &PlannedStatement,
+        journal: &mut StatementJournal,
+    ) -> Result<(), Interrupt> {
+        if journal.has_tables {
             return Ok(());
         }
         self.check_locked_tables(session, &planned.locks)?;
-        self.begin_use_of(session, &planned.locks, run)?;
-        let waits = !(planned.nowait && self.store.flavour.nowait_covers_metadata());
+        self.begin_table_use_for(session, &planned.locks, journal)?;
+        let waits = !(planned.nowait && self.store.flavor.nowait_covers_metadata());
         self.lock_each(session, &planned.locks, waits)?;
         self.lock_each(session, &planned.program_locks, waits)?;
         // MySQL looks at no foreign keys where it does not check them.
-        if self.store.session(session).settings.foreign_keys || !self.store.flavour.locks_parents()
+        if self.store.session(session).settings.foreign_key_checks
+            || !self.store.flavor.locks_parents()
         {
-            self.lock_each(session, &planned.relatives, waits)?;
+            self.lock_each(session, &planned.foreign_key_locks, waits)?;
         }
-        run.opened();
+        journal.mark_tables_open();
         Ok(())
     }
 
     /// The tables of a statement that is wrong for the present schema. The server finds that out only when it has
     /// them, and its transaction keeps them.
-    pub(crate) fn open_for_wrong(
+    pub(crate) fn open_tables_for_invalid(
         &mut self,
         session: SessionId,
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
         error: &DbError,
-        run: &mut Run,
-    ) -> Result<(), Halt> {
+        journal: &mut StatementJournal,
+    ) -> Result<(), Interrupt> {
         let tree = &parsed.tree.tree;
-        if tree.commits() {
-            self.begin_change(session, false, run)?;
+        if tree.ends_transaction() {
+            self.begin_ddl(session, false, journal)?;
         }
         // Where a table is missing, opening itself fails and leaves nothing.
         if error.class == ErrorClass::Unsupported || &*error.code == "1146" {
-            self.store.release_missing(session);
+            self.store.release_dropped_table_locks(session);
             return Ok(());
         }
-        let names = Names {
-            locals: run.locals.as_deref(),
-            ..self.names(session)
+        let names = NameResolver {
+            locals: journal.locals.as_deref(),
+            ..self.name_resolver(session)
         };
-        let mut wanted = locks_of(&tables_met(&parsed.tree, &names, args));
+        let mut requests = table_lock_requests(&referenced_tables(&parsed.tree, &names, args));
         let alters = matches!(
             tree,
             Statement::AlterTable { .. } | Statement::CreateIndex(_)
         );
-        if alters && let Some((_, mode)) = wanted.first_mut() {
-            *mode = MetaMode::SharedUpgradable;
+        if alters && let Some((_, mode)) = requests.first_mut() {
+            *mode = MdlMode::SharedUpgradable;
         }
         if !self.store.session(session).locked_tables.is_empty() {
             // MySQL asks only before it runs a statement whether that may change rows.
-            if alters || self.store.flavour.is_mariadb() {
-                self.check_locked_tables(session, &wanted)?;
+            if alters || self.store.flavor.is_mariadb() {
+                self.check_locked_tables(session, &requests)?;
             }
             return Ok(());
         }
-        if !wanted.is_empty() && !tree.commits() && !run.resumed && run.within.is_none() {
+        if !requests.is_empty()
+            && !tree.ends_transaction()
+            && !journal.resumed
+            && journal.caller_context.is_none()
+        {
             self.open_transaction(session);
         }
-        self.begin_use_of(session, &wanted, run)?;
-        self.lock_each(session, &wanted, true)
+        self.begin_table_use_for(session, &requests, journal)?;
+        self.lock_each(session, &requests, true)
     }
 
     /// The tables of `ANALYZE TABLE`, which MariaDB counts as a change.
-    pub(crate) fn open_to_analyze(
+    pub(crate) fn open_tables_for_analyze(
         &mut self,
         session: SessionId,
         names: &[TableName],
-        run: &mut Run,
-    ) -> Result<(), Halt> {
-        self.commit_first(session, run)?;
-        self.begin_use(session, self.store.flavour.is_mariadb(), run)?;
+        journal: &mut StatementJournal,
+    ) -> Result<(), Interrupt> {
+        self.commit_once(session, journal)?;
+        self.begin_table_use(session, self.store.flavor.is_mariadb(), journal)?;
         let names = names.iter().map(|name| Arc::clone(&name.name.name));
-        self.lock_each(session, &each(names, MetaMode::SharedRead), true)
+        self.lock_each(session, &requests_in_mode(names, MdlMode::SharedRead), true)
     }
 
     /// The tables of a change of the schema. Under a weak lock it looks whether there is something to do; only then does it
     /// wait for those who use them.
-    pub(crate) fn open_to_change(
+    pub(crate) fn open_tables_for_ddl(
         &mut self,
         session: SessionId,
         ddl: &Ddl,
-        planned: &Planned,
-        run: &mut Run,
-    ) -> Result<(), Halt> {
-        if run.has_tables {
+        planned: &PlannedStatement,
+        journal: &mut StatementJournal,
+    ) -> Result<(), Interrupt> {
+        if journal.has_tables {
             return Ok(());
         }
         let temporary = match ddl {
@@ -174,23 +179,23 @@ impl InnoDb {
             Ddl::DropTable { temporary, .. } => *temporary,
             _ => false,
         };
-        self.begin_change(session, temporary, run)?;
-        let mut tables = self.tables_of(session, ddl);
-        self.check_change_of_locked(session, ddl, &tables)?;
+        self.begin_ddl(session, temporary, journal)?;
+        let mut tables = self.ddl_target_names(session, ddl);
+        self.check_ddl_under_lock_tables(session, ddl, &tables)?;
         if !temporary {
-            self.begin_use(session, true, run)?;
+            self.begin_table_use(session, true, journal)?;
         }
-        let is_settled = self.is_settled(session, ddl);
+        let is_noop_or_error = self.is_noop_or_error(session, ddl);
         match (ddl, &tables[..]) {
-            (Ddl::CreateTable { .. }, [name]) if is_settled => {
-                let mode = match self.store.flavour.is_mariadb() {
-                    true => MetaMode::SharedRead,
-                    false => MetaMode::Shared,
+            (Ddl::CreateTable { .. }, [name]) if is_noop_or_error => {
+                let mode = match self.store.flavor.is_mariadb() {
+                    true => MdlMode::SharedRead,
+                    false => MdlMode::Shared,
                 };
                 self.lock_each(session, &[(Arc::clone(name), mode)], true)?;
             }
             (Ddl::CreateTable { .. }, [name])
-                if run.resumed && !self.store.has_alone(session, name) =>
+                if journal.resumed && !self.store.has_exclusive_mdl(session, name) =>
             {
                 // The table was dropped while it waited to look. Two who kept that lock would wait for each other.
                 self.store.unlock_metadata(session, name, false);
@@ -198,66 +203,78 @@ impl InnoDb {
             (Ddl::AlterTable { .. } | Ddl::CreateIndex { .. } | Ddl::DropIndex { .. }, [name]) => {
                 self.lock_each(
                     session,
-                    &[(Arc::clone(name), MetaMode::SharedUpgradable)],
+                    &[(Arc::clone(name), MdlMode::SharedUpgradable)],
                     true,
                 )?;
             }
             _ => {}
         }
         if let Ddl::AlterTable { .. } = ddl {
-            self.lock_each(session, &each(new_names(ddl), MetaMode::Exclusive), true)?;
+            self.lock_each(
+                session,
+                &requests_in_mode(new_names(ddl), MdlMode::Exclusive),
+                true,
+            )?;
         }
-        if !is_settled {
+        if !is_noop_or_error {
             // By name, so that two such statements do not wait for each other.
             tables.sort();
-            if self.copies(session, ddl) && !says(ddl, "lock", "exclusive") {
-                if says(ddl, "algorithm", "inplace")
-                    || says(ddl, "algorithm", "instant")
-                    || says(ddl, "lock", "none")
+            if self.uses_copy_algorithm(session, ddl) && !has_option(ddl, "lock", "exclusive") {
+                if has_option(ddl, "algorithm", "inplace")
+                    || has_option(ddl, "algorithm", "instant")
+                    || has_option(ddl, "lock", "none")
                 {
-                    let what = "an ALTER TABLE that has to copy its table and is told not to";
-                    return Err(DbError::unsupported(what, None).into());
+                    let feature = "an ALTER TABLE that has to copy its table and is told not to";
+                    return Err(DbError::unsupported(feature, None).into());
                 }
-                let still = tables.iter().cloned().chain(new_parents(ddl));
-                self.lock_each(session, &each(still, MetaMode::SharedNoWrite), true)?;
+                let read_only_tables = tables.iter().cloned().chain(new_parents(ddl));
+                self.lock_each(
+                    session,
+                    &requests_in_mode(read_only_tables, MdlMode::SharedNoWrite),
+                    true,
+                )?;
             }
-            if self.store.flavour.locks_parents() {
+            if self.store.flavor.locks_parents() {
                 tables.extend(self.store.children_of_altered(ddl));
                 tables.extend(new_parents(ddl));
             }
-            self.lock_each(session, &each(tables, MetaMode::Exclusive), true)?;
+            self.lock_each(session, &requests_in_mode(tables, MdlMode::Exclusive), true)?;
         }
         if let Ddl::CreateTable { rows: Some(_), .. } | Ddl::CreateView { .. } = ddl {
             self.lock_each(session, &planned.locks, true)?;
         }
-        run.opened();
+        journal.mark_tables_open();
         Ok(())
     }
 
     /// Commits the open transaction when a statement begins, and not again when it goes on.
-    pub(crate) fn commit_first(&mut self, session: SessionId, run: &mut Run) -> Result<(), Halt> {
-        if !run.begun {
-            self.commit_before(session)?;
-            run.begun = true;
+    pub(crate) fn commit_once(
+        &mut self,
+        session: SessionId,
+        journal: &mut StatementJournal,
+    ) -> Result<(), Interrupt> {
+        if !journal.has_committed_implicitly {
+            self.commit_before_statement(session)?;
+            journal.has_committed_implicitly = true;
         }
         Ok(())
     }
 
     /// A change of the schema is a transaction of its own, unless it makes or drops a temporary table.
-    fn begin_change(
+    fn begin_ddl(
         &mut self,
         session: SessionId,
         temporary: bool,
-        run: &mut Run,
-    ) -> Result<(), Halt> {
-        if run.begun {
+        journal: &mut StatementJournal,
+    ) -> Result<(), Interrupt> {
+        if journal.has_committed_implicitly {
             return Ok(());
         }
         if !temporary {
-            self.commit_before(session)?;
+            self.commit_before_statement(session)?;
         }
-        run.begun = true;
-        self.check_may_change(session)?;
+        journal.has_committed_implicitly = true;
+        self.check_writable(session)?;
         self.open_transaction(session);
         if !temporary {
             self.store.session_mut(session).in_transaction = false;
@@ -266,9 +283,9 @@ impl InnoDb {
     }
 
     /// Whether a change fails or has nothing to do, by the names alone.
-    fn is_settled(&self, session: SessionId, ddl: &Ddl) -> bool {
+    fn is_noop_or_error(&self, session: SessionId, ddl: &Ddl) -> bool {
         match ddl {
-            Ddl::CreateTable { table, .. } => self.is_there(session, table),
+            Ddl::CreateTable { table, .. } => self.table_exists(session, table),
             Ddl::CreateIndex { table, index, .. } => table.index(&index.name).is_some(),
             Ddl::DropIndex {
                 table: Some(table),
@@ -285,7 +302,7 @@ impl InnoDb {
     }
 
     /// The tables that a change is about and others see, by name.
-    fn tables_of(&self, session: SessionId, ddl: &Ddl) -> Vec<Arc<str>> {
+    fn ddl_target_names(&self, session: SessionId, ddl: &Ddl) -> Vec<Arc<str>> {
         match ddl {
             Ddl::CreateTable { table, .. } if table.temporary => Vec::new(),
             Ddl::CreateTable { table, .. } => vec![Arc::clone(&table.name)],
@@ -335,14 +352,14 @@ impl InnoDb {
         }
     }
 
-    fn begin_use_of(
+    fn begin_table_use_for(
         &mut self,
         session: SessionId,
-        wanted: &[Wanted],
-        run: &mut Run,
-    ) -> Result<(), Halt> {
-        match wanted.iter().map(|(_, mode)| *mode).max() {
-            Some(mode) => self.begin_use(session, mode > MetaMode::SharedRead, run),
+        requests: &[MdlRequest],
+        journal: &mut StatementJournal,
+    ) -> Result<(), Interrupt> {
+        match requests.iter().map(|(_, mode)| *mode).max() {
+            Some(mode) => self.begin_table_use(session, mode > MdlMode::SharedRead, journal),
             None => Ok(()),
         }
     }
@@ -351,27 +368,35 @@ impl InnoDb {
     pub(crate) fn lock_each(
         &mut self,
         session: SessionId,
-        wanted: &[Wanted],
+        requests: &[MdlRequest],
         waits: bool,
-    ) -> Result<(), Halt> {
-        let lock =
-            |(name, mode): &Wanted| self.store.lock_metadata(session, name, *mode, false, waits);
-        wanted.iter().try_for_each(lock).map_err(metadata_halt)
+    ) -> Result<(), Interrupt> {
+        let lock = |(name, mode): &MdlRequest| {
+            self.store.lock_metadata(session, name, *mode, false, waits)
+        };
+        requests
+            .iter()
+            .try_for_each(lock)
+            .map_err(mdl_error_to_interrupt)
     }
 
     /// Under `LOCK TABLES` a session uses no other tables, and changes only those that it has locked for that.
-    fn check_locked_tables(&self, session: SessionId, wanted: &[Wanted]) -> Result<(), DbError> {
+    fn check_locked_tables(
+        &self,
+        session: SessionId,
+        requests: &[MdlRequest],
+    ) -> Result<(), DbError> {
         let locked = &self.store.session(session).locked_tables;
         if locked.is_empty() {
             return Ok(());
         }
-        for (table, mode) in wanted {
+        for (table, mode) in requests {
             match locked.get(table) {
                 None => {
                     let message = format!("Table '{table}' was not locked with LOCK TABLES");
                     return Err(errors::mysql(1100, "HY000", message));
                 }
-                Some(false) if *mode > MetaMode::SharedRead => {
+                Some(false) if *mode > MdlMode::SharedRead => {
                     let message =
                         format!("Table '{table}' was locked with a READ lock and can't be updated");
                     return Err(errors::mysql(1099, "HY000", message));
@@ -384,40 +409,40 @@ impl InnoDb {
 
     /// Behind a change under `LOCK TABLES`: what is dropped is not locked any more, and on MySQL a lock goes with its
     /// table to a new name.
-    pub(crate) fn follow_locked_tables(
+    pub(crate) fn update_locked_tables(
         &mut self,
         session: SessionId,
         ddl: &Ddl,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), Interrupt> {
         let mut locked = self.store.session(session).locked_tables.clone();
         if locked.is_empty() {
             return Ok(());
         }
-        if !self.store.flavour.is_mariadb() {
+        if !self.store.flavor.is_mariadb() {
             for name in new_names(ddl) {
-                let mode = MetaMode::SharedNoReadWrite;
+                let mode = MdlMode::SharedNoReadWrite;
                 self.store
                     .lock_metadata(session, &name, mode, true, true)
-                    .map_err(metadata_halt)?;
+                    .map_err(mdl_error_to_interrupt)?;
                 locked.insert(name, true);
             }
         }
         locked.retain(|name, _| self.store.schema().table(name).is_some());
         if locked.is_empty() && !matches!(ddl, Ddl::DropTable { .. }) {
             // MariaDB stays under `LOCK TABLES`, with no table left.
-            self.store.release_missing(session);
+            self.store.release_dropped_table_locks(session);
             return Ok(());
         }
         match locked.is_empty() {
             true => self.store.release_metadata(session, true),
-            false => self.store.release_missing(session),
+            false => self.store.release_dropped_table_locks(session),
         }
         self.store.session_mut(session).locked_tables = locked;
         Ok(())
     }
 
     /// What `LOCK TABLES` forbids a change of the schema that is about these tables.
-    fn check_change_of_locked(
+    fn check_ddl_under_lock_tables(
         &self,
         session: SessionId,
         ddl: &Ddl,
@@ -426,19 +451,19 @@ impl InnoDb {
         if self.store.session(session).locked_tables.is_empty() {
             return Ok(());
         }
-        let is_mariadb = self.store.flavour.is_mariadb();
+        let is_mariadb = self.store.flavor.is_mariadb();
         let tables = tables.iter().cloned();
-        let wanted = match ddl {
+        let requests = match ddl {
             Ddl::CreateView { .. } | Ddl::DropView { .. } => {
                 return Err(errors::tables_are_locked());
             }
             Ddl::Rename(_) if is_mariadb => return Err(errors::tables_are_locked()),
             // Every second name is a new one.
-            Ddl::Rename(_) => each(tables.step_by(2), MetaMode::Exclusive),
-            Ddl::CreateTable { .. } if !is_mariadb => each(tables, MetaMode::Shared),
+            Ddl::Rename(_) => requests_in_mode(tables.step_by(2), MdlMode::Exclusive),
+            Ddl::CreateTable { .. } if !is_mariadb => requests_in_mode(tables, MdlMode::Shared),
             Ddl::CreateProgram { .. } | Ddl::DropProgram { .. } => Vec::new(),
-            _ => each(tables, MetaMode::Exclusive),
+            _ => requests_in_mode(tables, MdlMode::Exclusive),
         };
-        self.check_locked_tables(session, &wanted)
+        self.check_locked_tables(session, &requests)
     }
 }

@@ -5,11 +5,11 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Isolation, Reply, TransactionStatus, Value};
+use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus, Value};
 
-use crate::flavor::Flavour;
-use crate::storage::journal::Run;
-use rowlock_engine::database::{Answer, Request};
+use crate::flavor::Flavor;
+use crate::storage::journal::StatementJournal;
+use rowlock_engine::database::{Request, Response};
 use rowlock_engine::world::Digest;
 
 /// What follows the end of a transaction (`completion_type`).
@@ -60,7 +60,7 @@ pub struct Settings {
     /// `completion_type`.
     pub completion: Completion,
     /// `foreign_key_checks`.
-    pub foreign_keys: bool,
+    pub foreign_key_checks: bool,
     /// `innodb_table_locks`: `LOCK TABLES` takes InnoDB's table locks as well.
     pub table_locks: bool,
     /// `innodb_deadlock_detect`; of the server only.
@@ -75,18 +75,18 @@ pub struct Settings {
 
 impl Settings {
     /// Those of a new session.
-    pub fn new(flavour: Flavour, isolation: Isolation) -> Settings {
+    pub fn new(flavor: Flavor, isolation: Isolation) -> Settings {
         Settings {
             autocommit: true,
             isolation,
             read_only: false,
             row_timeout_s: 50,
-            metadata_timeout_s: flavour.metadata_timeout_s(),
+            metadata_timeout_s: flavor.metadata_timeout_s(),
             statement_timeout_ms: 0,
-            snapshot_isolation: flavour.snapshot_isolation,
+            snapshot_isolation: flavor.snapshot_isolation,
             strict: true,
             completion: Completion::NoChain,
-            foreign_keys: true,
+            foreign_key_checks: true,
             table_locks: true,
             detects_deadlocks: true,
             rolls_back_on_timeout: false,
@@ -98,7 +98,7 @@ impl Settings {
 
 /// Characteristics of the next transaction only (`SET TRANSACTION`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct NextModes {
+pub struct NextTransaction {
     /// Its level.
     pub isolation: Option<Isolation>,
     /// Whether it may only read.
@@ -112,12 +112,12 @@ pub struct Savepoint {
     pub name: Arc<str>,
     /// How many changes were done before; `None` if InnoDB did not take part yet: going back ends
     /// its transaction.
-    pub changes: Option<usize>,
+    pub undo_len: Option<usize>,
 }
 
 /// What a request in flight waits for.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Waiting {
+pub enum WaitReason {
     /// A row.
     Row,
     /// A metadata lock.
@@ -131,15 +131,15 @@ pub enum Waiting {
     /// Nothing: in row granularity, it pauses before this record lock.
     Pause(String),
     /// Nothing any more: ended by somebody, this is the answer.
-    Nothing(Box<Answer>),
+    Aborted(Box<Response>),
 }
 
 /// The line that comes with an answer (`Rows matched: 1  Changed: 1  Warnings: 0`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Told {
+pub enum InfoMessage {
     /// None.
     #[default]
-    Nothing,
+    Empty,
     /// Of an insert of several rows, or a change of a table.
     Records {
         /// How many.
@@ -157,7 +157,7 @@ pub enum Told {
         warnings: usize,
     },
     /// There is one that is not modelled (which rows of several were duplicates).
-    NotKept,
+    NotModeled,
 }
 
 /// One line of `SHOW WARNINGS`.
@@ -175,21 +175,21 @@ pub struct Diagnostic {
 
 /// A request that was begun and waits.
 #[derive(Clone, Debug)]
-pub struct Flight {
+pub struct PendingRequest {
     /// What was asked.
     pub request: Request,
     /// For a script: which of its statements waits.
     pub statement: usize,
     /// For a script: the replies of the statements before the one that waits.
-    pub replies: Vec<Reply>,
+    pub results: Vec<QueryResult>,
     /// The statement that waits.
-    pub run: Run,
+    pub journal: StatementJournal,
     /// The text of that statement.
     pub text: Arc<str>,
     /// What it waits for.
-    pub waiting: Waiting,
+    pub waiting: WaitReason,
     /// When the wait ends by itself: microseconds since 1970.
-    pub until_micros: Option<i64>,
+    pub deadline_micros: Option<i64>,
 }
 
 /// The state of one session that the executor keeps.
@@ -198,7 +198,7 @@ pub struct SessionState {
     /// Its settings.
     pub settings: Settings,
     /// See [`NextModes`].
-    pub next: NextModes,
+    pub next: NextTransaction,
     /// A transaction was begun and is not over.
     pub in_transaction: bool,
     /// The level of the transaction that is open, or that the statement is.
@@ -217,7 +217,7 @@ pub struct SessionState {
     /// state: nothing reads it later.
     pub reported_id: i64,
     /// What the last statement told besides. No part of the state: nothing reads it later.
-    pub told: Told,
+    pub info_message: InfoMessage,
     /// `ROW_COUNT()`.
     pub row_count: i64,
     /// `FOUND_ROWS()`.
@@ -227,22 +227,22 @@ pub struct SessionState {
     /// The database in use.
     pub schema: Arc<str>,
     /// The client wants matched rows counted, not changed ones (`CLIENT_FOUND_ROWS`).
-    pub counts_found: bool,
+    pub reports_found_rows: bool,
     /// How often `UUID()` was called.
-    pub uuids: u64,
+    pub uuid_count: u64,
     /// `PREPARE name FROM ..`: the texts.
     pub prepared: Rc<BTreeMap<Arc<str>, Arc<str>>>,
     /// The request in flight.
-    pub flight: Option<Rc<Flight>>,
+    pub pending: Option<Rc<PendingRequest>>,
     /// Why the session is gone.
-    pub gone: Option<Box<DbError>>,
+    pub closed_error: Option<Box<DbError>>,
 }
 
 impl SessionState {
     /// A session that was just opened.
     pub fn new(settings: Settings, schema: Arc<str>) -> SessionState {
         SessionState {
-            next: NextModes::default(),
+            next: NextTransaction::default(),
             in_transaction: false,
             level: settings.isolation,
             read_only: false,
@@ -251,16 +251,16 @@ impl SessionState {
             variables: Rc::default(),
             last_insert_id: 0,
             reported_id: 0,
-            told: Told::Nothing,
+            info_message: InfoMessage::Empty,
             row_count: 0,
             found_rows: 0,
             diagnostics: Rc::new([]),
             schema,
-            counts_found: false,
-            uuids: 0,
+            reports_found_rows: false,
+            uuid_count: 0,
             prepared: Rc::default(),
-            flight: None,
-            gone: None,
+            pending: None,
+            closed_error: None,
             settings,
         }
     }
@@ -276,8 +276,8 @@ impl SessionState {
 
     /// Adds everything that decides the session's future to `digest`. What it was told besides its answers does
     /// so only where some program asks for it.
-    pub fn digest(&self, tells: bool, digest: &mut Digest) {
-        if let Some(error) = &self.gone {
+    pub fn digest(&self, with_diagnostics: bool, digest: &mut Digest) {
+        if let Some(error) = &self.closed_error {
             digest.word(1);
             error.code.hash(digest);
         }
@@ -289,40 +289,40 @@ impl SessionState {
         self.savepoints.hash(digest);
         self.locked_tables.hash(digest);
         self.variables.hash(digest);
-        if tells {
+        if with_diagnostics {
             self.last_insert_id.hash(digest);
             self.row_count.hash(digest);
             self.found_rows.hash(digest);
         }
-        self.counts_found.hash(digest);
-        if self.uuids > 0 {
-            self.uuids.hash(digest);
+        self.reports_found_rows.hash(digest);
+        if self.uuid_count > 0 {
+            self.uuid_count.hash(digest);
         }
         if !self.prepared.is_empty() {
             self.prepared.hash(digest);
         }
-        if tells && !self.diagnostics.is_empty() {
+        if with_diagnostics && !self.diagnostics.is_empty() {
             self.diagnostics.hash(digest);
         }
         self.schema.hash(digest);
-        if let Some(flight) = &self.flight {
-            flight.request.hash(digest);
-            flight.statement.hash(digest);
-            flight.replies.hash(digest);
-            flight.run.digest(digest);
-            match &flight.waiting {
-                Waiting::Row => digest.word(1),
-                Waiting::Metadata => digest.word(2),
-                Waiting::UserLock => digest.word(3),
-                Waiting::Sleep => digest.word(4),
-                Waiting::Flush => digest.word(6),
-                Waiting::Pause(before) => {
+        if let Some(pending) = &self.pending {
+            pending.request.hash(digest);
+            pending.statement.hash(digest);
+            pending.results.hash(digest);
+            pending.journal.digest(digest);
+            match &pending.waiting {
+                WaitReason::Row => digest.word(1),
+                WaitReason::Metadata => digest.word(2),
+                WaitReason::UserLock => digest.word(3),
+                WaitReason::Sleep => digest.word(4),
+                WaitReason::Flush => digest.word(6),
+                WaitReason::Pause(before) => {
                     digest.word(5);
                     before.hash(digest);
                 }
-                Waiting::Nothing(answer) => answer.hash(digest),
+                WaitReason::Aborted(response) => response.hash(digest),
             }
-            flight.until_micros.hash(digest);
+            pending.deadline_micros.hash(digest);
         }
     }
 }

@@ -5,40 +5,42 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Column, DbError, Dialect, Isolation, Notice, Reply, Value};
+use rowlock_model::{Column, DbError, Dialect, Isolation, Notice, QueryResult, Value};
 
-use super::open_tables::locks_of;
-use super::state::{Told, Waiting};
-use crate::database::InnoDb;
+use super::open_tables::table_lock_requests;
+use super::state::{InfoMessage, WaitReason};
+use crate::database::MySql;
 use crate::errors;
-use crate::exec::execute::Tables;
-use crate::exec::handler::Facts;
-use crate::lock::mdl::MetaMode;
-use crate::storage::catalog::Names;
-use crate::storage::journal::Run;
+use crate::exec::execute::UsedTables;
+use crate::exec::handler::StatementInfo;
+use crate::lock::mdl::MdlMode;
+use crate::storage::catalog::NameResolver;
+use crate::storage::journal::StatementJournal;
+use rowlock_sql_mysql_sqlite::bind;
 use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
-use rowlock_sql_mysql_sqlite::errors::no_commit_inside;
+use rowlock_sql_mysql_sqlite::errors::commit_not_allowed;
 use rowlock_sql_mysql_sqlite::exec::Outcome;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
-use rowlock_sql_mysql_sqlite::lower;
 use rowlock_sql_mysql_sqlite::parse::Parsed as Tree;
 use rowlock_sql_mysql_sqlite::parse::ast;
-use rowlock_sql_mysql_sqlite::plan::program::{Into, Locals};
-use rowlock_sql_mysql_sqlite::plan::query::{Body, OnBusy, Query, RangeEntry, RangeKind, Strength};
+use rowlock_sql_mysql_sqlite::plan::program::{IntoTarget, Locals};
+use rowlock_sql_mysql_sqlite::plan::query::{
+    Body, LockStrength, LockWaitPolicy, Query, RangeEntry, RangeKind,
+};
 use rowlock_sql_mysql_sqlite::plan::{Ddl, InsertSource, Plan, PlanKind};
 
 /// A statement that was parsed, with the last plan made of it.
 #[derive(Debug)]
-pub(crate) struct Parsed {
+pub(crate) struct ParsedStatement {
     /// The statement.
     pub(crate) tree: Tree,
     /// Its text alone.
     pub(crate) text: Arc<str>,
-    plan: RefCell<Option<Cached>>,
+    plan: RefCell<Option<CachedPlan>>,
 }
 
 #[derive(Debug)]
-struct Cached {
+struct CachedPlan {
     stamp: u64,
     schema: Arc<str>,
     /// The session, if it has temporary tables.
@@ -46,20 +48,20 @@ struct Cached {
     kinds: Vec<std::mem::Discriminant<Value>>,
     /// How exactly it divides.
     division_digits: u8,
-    planned: Result<Rc<Planned>, DbError>,
+    planned: Result<Rc<PlannedStatement>, DbError>,
 }
 
 /// A plan with what its runs need.
 #[derive(Debug)]
-pub(crate) struct Planned {
+pub(crate) struct PlannedStatement {
     pub(crate) plan: Plan,
-    pub(crate) facts: Facts,
+    pub(crate) info: StatementInfo,
     pub(crate) columns: Arc<[Column]>,
-    pub(crate) locks: Vec<(Arc<str>, MetaMode)>,
+    pub(crate) locks: Vec<(Arc<str>, MdlMode)>,
     /// Those that its triggers and functions may need.
-    pub(crate) program_locks: Vec<(Arc<str>, MetaMode)>,
+    pub(crate) program_locks: Vec<(Arc<str>, MdlMode)>,
     /// Those of tables that foreign keys connect with its own.
-    pub(crate) relatives: Vec<(Arc<str>, MetaMode)>,
+    pub(crate) foreign_key_locks: Vec<(Arc<str>, MdlMode)>,
     /// A locking clause that does not wait.
     pub(crate) nowait: bool,
     /// `FOR UPDATE` somewhere.
@@ -70,23 +72,23 @@ pub(crate) struct Planned {
 
 /// Why a statement did not end with a reply.
 #[derive(Debug)]
-pub(crate) enum Halt {
+pub(crate) enum Interrupt {
     /// It waits.
-    Wait(Waiting),
+    Wait(WaitReason),
     /// It failed.
     Error(Box<DbError>),
 }
 
-impl From<DbError> for Halt {
-    fn from(error: DbError) -> Halt {
-        Halt::Error(Box::new(error))
+impl From<DbError> for Interrupt {
+    fn from(error: DbError) -> Interrupt {
+        Interrupt::Error(Box::new(error))
     }
 }
 
-impl Parsed {
-    pub(crate) fn new(tree: Tree) -> Parsed {
-        Parsed {
-            text: tree.own_text().into(),
+impl ParsedStatement {
+    pub(crate) fn new(tree: Tree) -> ParsedStatement {
+        ParsedStatement {
+            text: tree.statement_text().into(),
             tree,
             plan: RefCell::new(None),
         }
@@ -94,33 +96,33 @@ impl Parsed {
 }
 
 /// Calls `see` for a query and all queries inside its `FROM`.
-fn visit_queries(query: &Query, see: &mut impl FnMut(&Query)) {
-    see(query);
+fn visit_queries(query: &Query, visit: &mut impl FnMut(&Query)) {
+    visit(query);
     let mut bodies = vec![&query.body];
     while let Some(body) = bodies.pop() {
         match body {
             Body::Select(select) => {
                 for entry in &select.source.range {
                     if let RangeKind::Subquery(query) = &entry.kind {
-                        visit_queries(query, see);
+                        visit_queries(query, visit);
                     }
                 }
             }
             Body::Values(_) => {}
             Body::Set { left, right, .. } => {
-                visit_queries(left, see);
-                visit_queries(right, see);
+                visit_queries(left, visit);
+                visit_queries(right, visit);
             }
         }
     }
     for cte in &query.with {
         if let rowlock_sql_mysql_sqlite::plan::query::CteBody::Query(query) = &cte.body {
-            visit_queries(query, see);
+            visit_queries(query, visit);
         }
     }
 }
 
-impl Planned {
+impl PlannedStatement {
     /// The tables that the query of a `CREATE TABLE` locks exclusively.
     pub(crate) fn locked_for_update(&self) -> Vec<Arc<str>> {
         let mut names = Vec::new();
@@ -135,7 +137,9 @@ impl Planned {
                 };
                 for entry in &select.source.range {
                     if let RangeKind::Table(table) = &entry.kind
-                        && entry.lock.is_some_and(|l| l.strength == Strength::Update)
+                        && entry
+                            .lock
+                            .is_some_and(|l| l.strength == LockStrength::Update)
                     {
                         names.push(Arc::clone(&table.name));
                     }
@@ -145,54 +149,54 @@ impl Planned {
         names
     }
 
-    pub(crate) fn new(plan: Plan, dialect: Dialect) -> Planned {
-        let mut facts = Facts::default();
+    pub(crate) fn new(plan: Plan, dialect: Dialect) -> PlannedStatement {
+        let mut info = StatementInfo::default();
         let mut nowait = false;
         let mut exclusive = false;
         let mut views = false;
-        let mut see = |query: &Query| {
+        let mut visit = |query: &Query| {
             if let Body::Select(select) = &query.body {
                 let is_view = |e: &RangeEntry| matches!(e.kind, RangeKind::Virtual(_));
                 views |= select.source.range.iter().any(is_view);
                 for lock in select.source.range.iter().filter_map(|e| e.lock) {
-                    nowait |= lock.busy == OnBusy::Fail;
-                    exclusive |= lock.strength == Strength::Update;
+                    nowait |= lock.wait_policy == LockWaitPolicy::Fail;
+                    exclusive |= lock.strength == LockStrength::Update;
                 }
             }
         };
         match &plan.kind {
             PlanKind::Query(query) => {
-                facts.queries = true;
-                visit_queries(query, &mut see);
+                info.is_query = true;
+                visit_queries(query, &mut visit);
             }
             PlanKind::Insert(insert) => {
-                facts.writes = true;
-                facts.duplicates =
+                info.writes = true;
+                info.handles_duplicates =
                     insert.or == Some(ConflictAction::Replace) || !insert.upserts.is_empty();
-                facts.ignore = insert.or == Some(ConflictAction::Ignore);
+                info.ignore = insert.or == Some(ConflictAction::Ignore);
                 match &insert.source {
-                    InsertSource::Query(query) => visit_queries(query, &mut see),
-                    _ => facts.locks_what_it_reads = true,
+                    InsertSource::Query(query) => visit_queries(query, &mut visit),
+                    _ => info.locks_read_tables = true,
                 }
             }
             PlanKind::Update(update) => {
-                facts.writes = true;
-                facts.ignore = update.or == Some(ConflictAction::Ignore);
-                facts.locks_what_it_reads = update.source.range.len() > 1;
-                facts.reads_itself = update.source.range.iter().any(|entry| {
+                info.writes = true;
+                info.ignore = update.or == Some(ConflictAction::Ignore);
+                info.locks_read_tables = update.source.range.len() > 1;
+                info.reads_target_table = update.source.range.iter().any(|entry| {
                     let RangeKind::Table(table) = &entry.kind else {
                         return false;
                     };
                     let mut of = entry
                         .conditions
                         .iter()
-                        .filter_map(|c| c.subselect.as_deref());
+                        .filter_map(|c| c.subquery.as_deref());
                     of.any(|plan| crate::optimizer::sargable::reads_table(&plan.query, table.id))
                 });
             }
             PlanKind::Delete(_) => {
-                facts.writes = true;
-                facts.locks_what_it_reads = true;
+                info.writes = true;
+                info.locks_read_tables = true;
             }
             PlanKind::Ddl(_) => {}
         }
@@ -200,13 +204,13 @@ impl Planned {
             name: c.name.clone(),
             type_name: c.ty.name(dialect).into(),
         };
-        Planned {
+        PlannedStatement {
             uses_tables: views || !plan.tables.is_empty() || matches!(plan.kind, PlanKind::Ddl(_)),
-            locks: with_views(locks_of(&plan.tables), &plan.views),
+            locks: with_views(table_lock_requests(&plan.tables), &plan.views),
             program_locks: Vec::new(),
-            relatives: Vec::new(),
+            foreign_key_locks: Vec::new(),
             columns: plan.columns.iter().map(column).collect(),
-            facts,
+            info,
             nowait,
             locks_exclusively: exclusive,
             plan,
@@ -216,30 +220,32 @@ impl Planned {
 
 /// Metadata locks of tables and views, in the order in which a statement mentions them.
 fn with_views(
-    tables: Vec<(Arc<str>, MetaMode)>,
+    tables: Vec<(Arc<str>, MdlMode)>,
     views: &[(Arc<str>, usize)],
-) -> Vec<(Arc<str>, MetaMode)> {
+) -> Vec<(Arc<str>, MdlMode)> {
     if views.is_empty() {
         return tables;
     }
     let mut locks = Vec::new();
     for (at, table) in tables.iter().enumerate() {
-        let before = views.iter().filter(|(_, place)| *place == at);
-        locks.extend(before.map(|(view, _)| (Arc::clone(view), MetaMode::SharedRead)));
+        let before = views.iter().filter(|(_, position)| *position == at);
+        locks.extend(before.map(|(view, _)| (Arc::clone(view), MdlMode::SharedRead)));
         locks.push(table.clone());
     }
-    let behind = views.iter().filter(|(_, place)| *place >= tables.len());
-    locks.extend(behind.map(|(view, _)| (Arc::clone(view), MetaMode::SharedRead)));
+    let trailing = views
+        .iter()
+        .filter(|(_, position)| *position >= tables.len());
+    locks.extend(trailing.map(|(view, _)| (Arc::clone(view), MdlMode::SharedRead)));
     locks
 }
 
-impl InnoDb {
+impl MySql {
     /// Where the names of a statement of a session are looked up.
-    pub(crate) fn names(&self, session: SessionId) -> Names<'_> {
-        Names {
+    pub(crate) fn name_resolver(&self, session: SessionId) -> NameResolver<'_> {
+        NameResolver {
             schema: self.store.schema(),
-            flavour: self.store.flavour,
-            home: &self.store.database,
+            flavor: self.store.flavor,
+            user_database: &self.store.database,
             database: &self.store.session(session).schema,
             session,
             locals: None,
@@ -247,21 +253,26 @@ impl InnoDb {
         }
     }
 
-    pub(crate) fn planned(
+    pub(crate) fn plan_statement(
         &mut self,
         session: SessionId,
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
         locals: Option<&Locals>,
-    ) -> Result<Rc<Planned>, DbError> {
+    ) -> Result<Rc<PlannedStatement>, DbError> {
         self.store.reads_schema();
         let stamp = self.store.schema().stamp;
         let schema = &self.store.session(session).schema;
-        let owns = self.store.schema().temporaries_of(session).next().is_some();
+        let owns = self
+            .store
+            .schema()
+            .temporary_tables(session)
+            .next()
+            .is_some();
         let owner = owns.then_some(session);
         // The types of variables are declared, whatever they hold.
-        let asked = if locals.is_some() { &[] } else { args };
-        let kinds: Vec<_> = asked.iter().map(std::mem::discriminant).collect();
+        let typed_args = if locals.is_some() { &[] } else { args };
+        let kinds: Vec<_> = typed_args.iter().map(std::mem::discriminant).collect();
         let division_digits = self.store.session(session).settings.division_digits;
         let mut cache = parsed.plan.borrow_mut();
         if let Some(cached) = &*cache
@@ -273,21 +284,21 @@ impl InnoDb {
         {
             return cached.planned.clone();
         }
-        let names = Names {
+        let names = NameResolver {
             locals,
-            ..self.names(session)
+            ..self.name_resolver(session)
         };
-        let dialect = self.store.flavour.dialect();
-        let planned = lower(&parsed.tree, &names, asked).map(|plan| {
-            let program_locks = self.locks_of_programs(session, &plan);
-            let relatives = self.store.locks_of_relatives(&plan);
-            Rc::new(Planned {
+        let dialect = self.store.flavor.dialect();
+        let planned = bind(&parsed.tree, &names, typed_args).map(|plan| {
+            let program_locks = self.program_locks(session, &plan);
+            let foreign_key_locks = self.store.foreign_key_locks(&plan);
+            Rc::new(PlannedStatement {
                 program_locks,
-                relatives,
-                ..Planned::new(plan, dialect)
+                foreign_key_locks,
+                ..PlannedStatement::new(plan, dialect)
             })
         });
-        *cache = Some(Cached {
+        *cache = Some(CachedPlan {
             stamp,
             schema: Arc::clone(schema),
             owner,
@@ -299,63 +310,69 @@ impl InnoDb {
     }
 
     /// Runs a statement, or goes on with it.
-    pub(crate) fn statement(
+    pub(crate) fn run_statement(
         &mut self,
         session: SessionId,
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
-        if !run.resumed {
-            run.text = Arc::clone(&parsed.text);
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
+        if !journal.resumed {
+            journal.text = Arc::clone(&parsed.text);
         }
-        if !run.resumed && self.store.session(session).reported_id != 0 {
+        if !journal.resumed && self.store.session(session).reported_id != 0 {
             self.store.session_mut(session).reported_id = 0;
         }
-        if let Some(error) = self.failed_wait(session, run) {
-            return self.settle(session, run, Err(error.into()));
+        if let Some(error) = self.wait_error(session, journal) {
+            return self.finish_statement(session, journal, Err(error.into()));
         }
-        if run.within.is_some() && parsed.tree.tree.commits() {
-            return Err(no_commit_inside(self.store.flavour.dialect()).into());
+        if journal.caller_context.is_some() && parsed.tree.tree.ends_transaction() {
+            return Err(commit_not_allowed(self.store.flavor.dialect()).into());
         }
         if let ast::Statement::Control(control) = &parsed.tree.tree {
-            return self.control(session, control, parsed, args, run);
+            return self.control(session, control, parsed, args, journal);
         }
-        let planned = self.planned(session, parsed, args, run.locals.as_deref());
+        let planned = self.plan_statement(session, parsed, args, journal.locals.as_deref());
         let planned = match planned {
             Ok(planned) => planned,
             Err(error) => {
-                let opened = self.open_for_wrong(session, parsed, args, &error, run);
-                return self.settle(session, run, opened.and(Err(error.into())));
+                let opened = self.open_tables_for_invalid(session, parsed, args, &error, journal);
+                return self.finish_statement(session, journal, opened.and(Err(error.into())));
             }
         };
-        run.uses_tables = planned.uses_tables;
-        if !run.resumed && !planned.plan.warnings.is_empty() {
-            run.warnings.extend(planned.plan.warnings.iter().cloned());
+        journal.uses_tables = planned.uses_tables;
+        if !journal.resumed && !planned.plan.warnings.is_empty() {
+            journal
+                .warnings
+                .extend(planned.plan.warnings.iter().cloned());
         }
         if let PlanKind::Ddl(ddl) = &planned.plan.kind {
-            let result = self.ddl(session, ddl, &planned, run);
-            return self.settle(session, run, result);
+            let result = self.ddl(session, ddl, &planned, journal);
+            return self.finish_statement(session, journal, result);
         }
         let into = match &parsed.tree.tree {
             ast::Statement::Query(query) => &query.into[..],
             _ => &[],
         };
-        let result = self.data(session, &planned, args, into, run);
-        self.settle(session, run, result)
+        let result = self.run_dml(session, &planned, args, into, journal);
+        self.finish_statement(session, journal, result)
     }
 
     /// What a statement ends with whose wait was in vain.
-    pub(crate) fn failed_wait(&self, session: SessionId, run: &mut Run) -> Option<DbError> {
-        if run.inner.is_some() {
+    pub(crate) fn wait_error(
+        &self,
+        session: SessionId,
+        journal: &mut StatementJournal,
+    ) -> Option<DbError> {
+        if journal.program.is_some() {
             // It is the program's statement that waited.
             return None;
         }
-        if self.store.trx(session).doomed {
+        if self.store.trx(session).is_deadlock_victim {
             return Some(errors::deadlock());
         }
-        let timed_out = run.timed_out && run.waits_for_lock;
-        run.timed_out &= !timed_out;
+        let timed_out = journal.timed_out && journal.waits_for_lock;
+        journal.timed_out &= !timed_out;
         timed_out.then(errors::lock_wait_timeout)
     }
 
@@ -372,63 +389,63 @@ impl InnoDb {
         state.level = level;
         state.read_only = read_only;
         state.in_transaction = !autocommit;
-        state.next = super::state::NextModes::default();
+        state.next = super::state::NextTransaction::default();
     }
 
-    fn data(
+    fn run_dml(
         &mut self,
         session: SessionId,
-        planned: &Planned,
+        planned: &PlannedStatement,
         args: &[Value],
-        into: &[Into],
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
+        into: &[IntoTarget],
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
         if !into.is_empty() && into.len() != planned.columns.len() {
             let message = "The used SELECT statements have a different number of columns";
             return Err(errors::mysql(1222, "21000", message).into());
         }
-        if !run.resumed && run.within.is_none() {
+        if !journal.resumed && journal.caller_context.is_none() {
             self.open_transaction(session);
         }
         let state = self.store.session(session);
-        let writes = planned.facts.writes || planned.locks_exclusively;
+        let writes = planned.info.writes || planned.locks_exclusively;
         if state.read_only && writes && !planned.locks.is_empty() {
-            return Err(errors::read_only(self.store.flavour).into());
+            return Err(errors::read_only(self.store.flavor).into());
         }
-        let alone = !state.in_transaction && state.settings.autocommit;
-        if let Some(within) = &run.within {
-            self.check_tables_in_use(planned, within)?;
+        let is_autocommit = !state.in_transaction && state.settings.autocommit;
+        if let Some(context) = &journal.caller_context {
+            self.check_tables_in_use(planned, context)?;
         }
-        self.open_tables(session, planned, run)?;
-        if run.changes.is_none() {
-            run.changes = Some(self.store.trx(session).undo.len());
+        self.open_tables(session, planned, journal)?;
+        if journal.undo_start.is_none() {
+            journal.undo_start = Some(self.store.trx(session).undo.len());
         }
-        let mut facts = planned.facts;
+        let mut info = planned.info;
         // MariaDB 10.11 makes it an update of two tables.
-        facts.locks_what_it_reads |=
-            facts.reads_itself && self.store.flavour.tests_subselects_by_row();
-        facts.alone = alone && !facts.writes;
-        let used = Tables {
-            own: &planned.locks,
-            of_programs: &planned.program_locks,
+        info.locks_read_tables |=
+            info.reads_target_table && self.store.flavor.evaluates_subqueries_per_row();
+        info.is_autocommit_query = is_autocommit && !info.writes;
+        let used = UsedTables {
+            direct: &planned.locks,
+            via_programs: &planned.program_locks,
         };
-        let outcome = self.execute(session, args, (facts, used), run, |executor| {
+        let outcome = self.execute(session, args, (info, used), journal, |executor| {
             executor.run(&planned.plan)
         })?;
         if !into.is_empty() {
-            return Ok(self.assign(session, into, &outcome, run)?);
+            return Ok(self.select_into(session, into, &outcome, journal)?);
         }
-        Ok(self.reply(session, planned, outcome, run))
+        Ok(self.build_result(session, planned, outcome, journal))
     }
 
     /// `SELECT .. INTO @a, b`: one row, or none and a warning.
-    fn assign(
+    fn select_into(
         &mut self,
         session: SessionId,
-        into: &[Into],
+        into: &[IntoTarget],
         outcome: &Outcome,
-        run: &mut Run,
-    ) -> Result<Reply, DbError> {
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, DbError> {
         if outcome.rows.len() > 1 {
             let message = "Result consisted of more than one row";
             return Err(errors::mysql(1172, "42000", message));
@@ -440,55 +457,59 @@ impl InnoDb {
             Some(row) => {
                 for (to, value) in into.iter().zip(row.iter()) {
                     match to {
-                        Into::User(name) => self.store.set_variable(session, name, value.clone()),
-                        Into::Variable(variable) => run.assigned.push((*variable, value.clone())),
+                        IntoTarget::User(name) => {
+                            self.store.set_user_variable(session, name, value.clone())
+                        }
+                        IntoTarget::Variable(variable) => {
+                            journal.assigned.push((*variable, value.clone()))
+                        }
                     }
                 }
             }
             None => {
                 let message = "No data - zero rows fetched, selected, or processed";
-                run.warnings.push((1329, message.to_owned()));
+                journal.warnings.push((1329, message.to_owned()));
             }
         }
-        Ok(Reply {
+        Ok(QueryResult {
             affected: found as u64,
-            notices: notices(run),
-            ..Reply::tag("SELECT")
+            notices: notices(journal),
+            ..QueryResult::tag("SELECT")
         })
     }
 
-    fn reply(
+    fn build_result(
         &mut self,
         session: SessionId,
-        planned: &Planned,
+        planned: &PlannedStatement,
         outcome: Outcome,
-        run: &mut Run,
-    ) -> Reply {
+        journal: &mut StatementJournal,
+    ) -> QueryResult {
         let state = self.store.session_mut(session);
-        if let Some(id) = run.insert_id {
+        if let Some(id) = journal.insert_id {
             state.last_insert_id = id;
         }
-        state.reported_id = run.insert_id.or(run.written_number).unwrap_or(0);
-        state.told = match &planned.plan.kind {
-            PlanKind::Update(_) => Told::Rows {
+        state.reported_id = journal.insert_id.or(journal.last_written_id).unwrap_or(0);
+        state.info_message = match &planned.plan.kind {
+            PlanKind::Update(_) => InfoMessage::Rows {
                 matched: outcome.matched,
                 changed: outcome.changed,
-                warnings: run.warnings.len(),
+                warnings: journal.warnings.len(),
             },
             PlanKind::Insert(insert) => match &insert.source {
-                InsertSource::Values(rows) if rows.len() == 1 => Told::Nothing,
-                _ if insert.or.is_some() || !insert.upserts.is_empty() => Told::NotKept,
-                _ => Told::Records {
+                InsertSource::Values(rows) if rows.len() == 1 => InfoMessage::Empty,
+                _ if insert.or.is_some() || !insert.upserts.is_empty() => InfoMessage::NotModeled,
+                _ => InfoMessage::Records {
                     records: outcome.changed,
-                    warnings: run.warnings.len(),
+                    warnings: journal.warnings.len(),
                 },
             },
-            _ => Told::Nothing,
+            _ => InfoMessage::Empty,
         };
         let is_query = matches!(planned.plan.kind, PlanKind::Query(_));
         let affected = if is_query {
             0
-        } else if state.counts_found {
+        } else if state.reports_found_rows {
             outcome.matched
         } else {
             outcome.changed
@@ -501,40 +522,40 @@ impl InnoDb {
         if is_query {
             state.found_rows = i64::try_from(outcome.found).unwrap_or(i64::MAX);
         }
-        Reply {
+        QueryResult {
             columns: Arc::clone(&planned.columns),
             rows: outcome.rows.into(),
             affected,
             tag: planned.plan.tag.into(),
-            notices: notices(run),
+            notices: notices(journal),
         }
     }
 
     /// After a statement: an error undoes what it must, and a transaction of its own ends.
-    pub(crate) fn settle(
+    pub(crate) fn finish_statement(
         &mut self,
         session: SessionId,
-        run: &mut Run,
-        result: Result<Reply, Halt>,
-    ) -> Result<Reply, Halt> {
-        if let Err(Halt::Wait(_)) = &result {
+        journal: &mut StatementJournal,
+        result: Result<QueryResult, Interrupt>,
+    ) -> Result<QueryResult, Interrupt> {
+        if let Err(Interrupt::Wait(_)) = &result {
             return result;
         }
-        if run.within.is_some() {
+        if journal.caller_context.is_some() {
             // The statement around the trigger or function ends for all of them.
             if result.is_err() {
-                self.withdraw(session);
+                self.cancel_waits(session);
             }
             return result;
         }
-        self.end_use(session, run);
-        if let Err(Halt::Error(error)) = &result {
-            self.fail(session, run, error);
+        self.end_table_use(session, journal);
+        if let Err(Interrupt::Error(error)) = &result {
+            self.rollback_failed_statement(session, journal, error);
         }
         let state = self.store.session(session);
-        let over = !state.in_transaction;
+        let is_transaction_over = !state.in_transaction;
         let level = state.level;
-        if over {
+        if is_transaction_over {
             if result.is_ok() {
                 self.store.commit(session);
             } else {
@@ -542,7 +563,7 @@ impl InnoDb {
             }
             self.store.release_metadata(session, false);
         } else {
-            self.store.trx_mut(session).duplicates = false;
+            self.store.trx_mut(session).handles_duplicates = false;
             if level <= Isolation::ReadCommitted {
                 self.store.close_view(session);
             }
@@ -551,73 +572,83 @@ impl InnoDb {
     }
 
     /// Whatever a session waits for, it does no more.
-    fn withdraw(&mut self, session: SessionId) {
+    fn cancel_waits(&mut self, session: SessionId) {
         self.store.withdraw_wait(session);
         self.store.withdraw_metadata(session);
         self.store.cancel_user_wait(session);
     }
 
     /// Ends a statement from outside, and the programs in it.
-    pub(crate) fn abandon(&mut self, session: SessionId, run: &mut Run, error: &DbError) {
-        if let Some(mut program) = run.inner.take() {
-            self.abandon(session, &mut program.run, error);
+    pub(crate) fn abort_statement(
+        &mut self,
+        session: SessionId,
+        journal: &mut StatementJournal,
+        error: &DbError,
+    ) {
+        if let Some(mut program) = journal.program.take() {
+            self.abort_statement(session, &mut program.journal, error);
         }
-        let ended = self.settle(session, run, Err(error.clone().into()));
+        let ended = self.finish_statement(session, journal, Err(error.clone().into()));
         debug_assert!(ended.is_err());
     }
 
-    fn fail(&mut self, session: SessionId, run: &Run, error: &DbError) {
+    fn rollback_failed_statement(
+        &mut self,
+        session: SessionId,
+        journal: &StatementJournal,
+        error: &DbError,
+    ) {
         self.store.session_mut(session).row_count = -1;
-        self.withdraw(session);
-        if run.locks_tables
+        self.cancel_waits(session);
+        if journal.locks_tables
             && !self
                 .store
                 .has_read_lock(session, crate::lock::global_read::GLOBAL)
         {
             self.store.release_metadata(session, true);
         }
-        let doomed = std::mem::take(&mut self.store.trx_mut(session).doomed);
+        let doomed = std::mem::take(&mut self.store.trx_mut(session).is_deadlock_victim);
         let timed_out = &*error.code == "1205"
-            && run.waits_for_row
+            && journal.waits_for_row
             && self.store.globals().rolls_back_on_timeout;
         // A deadlock has rolled the transaction back already, one of user locks has not.
         let ends = timed_out
             || doomed
             || &*error.code == "1020"
-            || (&*error.code == "1213" && !run.user_deadlock);
+            || (&*error.code == "1213" && !journal.user_deadlock);
         if ends {
             self.store.rollback(session);
             self.store.release_metadata(session, false);
             let state = self.store.session_mut(session);
             state.in_transaction = false;
             state.savepoints.clear();
-        } else if let Some(changes) = run.changes {
+        } else if let Some(changes) = journal.undo_start {
             self.store.rollback_to(session, changes);
         }
     }
 }
 
 /// Warnings as notices.
-pub(crate) fn notices(run: &Run) -> Arc<[Notice]> {
+pub(crate) fn notices(journal: &StatementJournal) -> Arc<[Notice]> {
     let notice = |(code, message): &(u16, String)| Notice {
         severity: "WARNING".into(),
         message: format!("{code}: {message}").into(),
     };
-    run.warnings.iter().map(notice).collect()
+    journal.warnings.iter().map(notice).collect()
 }
 
-pub(crate) fn halt(stop: Stop, waiting: Option<Waiting>) -> Halt {
+pub(crate) fn stop_to_interrupt(stop: Stop, waiting: Option<WaitReason>) -> Interrupt {
     match stop {
-        Stop::Wait => Halt::Wait(waiting.unwrap_or(Waiting::Row)),
-        Stop::Error(error) => Halt::Error(error),
+        Stop::Wait => Interrupt::Wait(waiting.unwrap_or(WaitReason::Row)),
+        Stop::Error(error) => Interrupt::Error(error),
     }
 }
 
-pub(crate) fn metadata_halt(refused: crate::lock::mdl::MetaRefused) -> Halt {
-    use crate::lock::mdl::MetaRefused;
-    match refused {
-        MetaRefused::Wait => Halt::Wait(Waiting::Metadata),
-        MetaRefused::Busy => errors::lock_wait_timeout().into(),
-        MetaRefused::Deadlock => errors::deadlock().into(),
+pub(crate) fn mdl_error_to_interrupt(error: crate::lock::mdl::MdlError) -> Interrupt {
+    use crate::lock::mdl::MdlError;
+    match error {
+        MdlError::Wait => Interrupt::Wait(WaitReason::Metadata),
+        MdlError::Busy => errors::lock_wait_timeout().into(),
+        MdlError::Deadlock => errors::deadlock().into(),
     }
 }

@@ -7,7 +7,7 @@ use rowlock_model::{DbError, Isolation, Value};
 
 use super::state::{Completion, Settings};
 use crate::errors;
-use crate::flavor::{Flavour, Server};
+use crate::flavor::{Flavor, Server};
 use crate::storage::store::Store;
 use rowlock_sql_mysql_sqlite::parse::ast::Scope;
 use rowlock_sql_mysql_sqlite::plan::query;
@@ -25,7 +25,7 @@ enum Kind {
 
 /// Who has a value of a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Held {
+enum VariableScope {
     /// The server; each session begins with its value.
     Both,
     /// The server only.
@@ -40,34 +40,34 @@ enum Effect {
     /// It decides about what is modelled: a field of [`Settings`].
     Field,
     /// It is kept, and has no effect on what is modelled.
-    Kept,
+    Stored,
     /// Another value than the usual one would matter, and is not modelled.
-    Fixed,
+    DefaultOnly,
     /// The server does not let it be set.
     ReadOnly,
 }
 
 /// A variable that is known.
-struct Known {
+struct VariableDef {
     name: &'static str,
     kind: Kind,
-    held: Held,
+    scope: VariableScope,
     effect: Effect,
     /// Its value on a server as it is delivered: MySQL, MariaDB; `None` where it does not exist.
     usual: [Option<&'static str>; 2],
 }
 
-const fn known(
+const fn define(
     name: &'static str,
     kind: Kind,
-    held: Held,
+    scope: VariableScope,
     effect: Effect,
     usual: [Option<&'static str>; 2],
-) -> Known {
-    Known {
+) -> VariableDef {
+    VariableDef {
         name,
         kind,
-        held,
+        scope,
         effect,
         usual,
     }
@@ -84,91 +84,91 @@ const SQL_MODE_MARIADB: &str = "STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,\
 
 /// The variables that are known.
 #[rustfmt::skip]
-const KNOWN: &[Known] = {
-    use Effect::{Field, Fixed, Kept, ReadOnly};
-    use Held::{Both, Global, Session};
+const VARIABLES: &[VariableDef] = {
+    use Effect::{Field, DefaultOnly, Stored, ReadOnly};
+    use VariableScope::{Both, Global, Session};
     use Kind::{Bool, Number, Text};
     &[
-        known("auto_increment_increment", Number, Both, Fixed, same("1")),
-        known("auto_increment_offset", Number, Both, Fixed, same("1")),
-        known("autocommit", Bool, Both, Field, same("ON")),
-        known("binlog_format", Text, Both, Kept, [Some("ROW"), Some("MIXED")]),
-        known("binlog_row_image", Text, Both, Kept, same("FULL")),
-        known("character_set_client", Text, Both, Kept, same("utf8mb4")),
-        known("character_set_connection", Text, Both, Kept, same("utf8mb4")),
-        known("character_set_results", Text, Both, Kept, same("utf8mb4")),
-        known("collation_connection", Text, Both, Kept, same("utf8mb4_general_ci")),
-        known("completion_type", Text, Both, Field, same("NO_CHAIN")),
-        known("cte_max_recursion_depth", Number, Both, Fixed, [Some("1000"), None]),
-        known("datadir", Text, Global, ReadOnly, same("/var/lib/mysql/")),
-        known("default_storage_engine", Text, Both, Fixed, same("InnoDB")),
-        known("div_precision_increment", Number, Both, Field, same("4")),
-        known("error_count", Number, Session, ReadOnly, same("0")),
-        known("event_scheduler", Text, Global, Kept, [Some("ON"), Some("OFF")]),
-        known("foreign_key_checks", Bool, Both, Field, same("ON")),
-        known("group_concat_max_len", Number, Both, Kept, [Some("1024"), Some("1048576")]),
-        known("gtid_mode", Text, Global, ReadOnly, [Some("OFF"), None]),
-        known("have_profiling", Text, Global, ReadOnly, same("YES")),
-        known("identity", Number, Session, ReadOnly, same("0")),
-        known("in_transaction", Bool, Session, ReadOnly, [None, Some("OFF")]),
-        known("information_schema_stats_expiry", Number, Both, Kept, [Some("86400"), None]),
-        known("init_connect", Text, Global, Fixed, same("")),
-        known("innodb_autoinc_lock_mode", Number, Global, ReadOnly, [Some("2"), Some("1")]),
-        known("innodb_deadlock_detect", Bool, Global, Field, same("ON")),
-        known("innodb_flush_log_at_trx_commit", Number, Global, Kept, same("0")),
-        known("innodb_lock_wait_timeout", Number, Both, Field, same("50")),
-        known("innodb_print_all_deadlocks", Bool, Global, Kept, same("OFF")),
-        known("innodb_rollback_on_timeout", Bool, Global, ReadOnly, same("OFF")),
-        known("innodb_snapshot_isolation", Bool, Both, Field, [None, Some("OFF")]),
-        known("innodb_stats_auto_recalc", Bool, Global, Kept, same("ON")),
-        known("innodb_stats_persistent", Bool, Global, Kept, same("ON")),
-        known("innodb_status_output", Bool, Global, Kept, same("OFF")),
-        known("innodb_status_output_locks", Bool, Global, Kept, same("OFF")),
-        known("innodb_strict_mode", Bool, Both, Kept, same("ON")),
-        known("innodb_table_locks", Bool, Both, Field, same("ON")),
-        known("interactive_timeout", Number, Both, Kept, same("28800")),
-        known("join_buffer_size", Number, Both, Kept, same("262144")),
-        known("last_insert_id", Number, Session, ReadOnly, same("0")),
-        known("license", Text, Global, ReadOnly, same("GPL")),
-        known("lock_wait_timeout", Number, Both, Field, [Some("31536000"), Some("86400")]),
-        known("log_bin", Bool, Global, ReadOnly, same("OFF")),
-        known("long_query_time", Text, Both, Kept, same("10.000000")),
-        known("low_priority_updates", Bool, Both, Kept, same("OFF")),
-        known("lower_case_table_names", Number, Global, ReadOnly, same("0")),
-        known("max_allowed_packet", Number, Global, Kept, [Some("67108864"), Some("16777216")]),
-        known("max_connections", Number, Global, Kept, same("151")),
-        known("max_execution_time", Number, Both, Field, [Some("0"), None]),
-        known("max_recursive_iterations", Number, Both, Fixed, [None, Some("1000")]),
-        known("max_sp_recursion_depth", Number, Both, Fixed, same("0")),
-        known("max_statement_time", Text, Both, Field, [None, Some("0.000000")]),
-        known("net_read_timeout", Number, Both, Kept, same("30")),
-        known("net_write_timeout", Number, Both, Kept, same("60")),
-        known("optimizer_switch", Text, Both, Kept, same("")),
-        known("optimizer_use_condition_selectivity", Number, Both, Kept, [None, Some("4")]),
-        known("performance_schema", Bool, Global, ReadOnly, same("ON")),
-        known("pseudo_thread_id", Number, Session, ReadOnly, same("0")),
-        known("read_buffer_size", Number, Both, Kept, same("131072")),
-        known("read_only", Bool, Global, Fixed, same("OFF")),
-        known("sort_buffer_size", Number, Both, Kept, [Some("262144"), Some("2097152")]),
-        known("sql_auto_is_null", Bool, Both, Fixed, same("OFF")),
-        known("sql_big_selects", Bool, Both, Kept, same("ON")),
-        known("sql_log_bin", Bool, Session, Kept, same("ON")),
-        known("sql_mode", Text, Both, Field, [Some(SQL_MODE_MYSQL), Some(SQL_MODE_MARIADB)]),
-        known("sql_notes", Bool, Both, Fixed, same("ON")),
-        known("sql_safe_updates", Bool, Both, Fixed, same("OFF")),
-        known("sql_select_limit", Text, Both, Fixed, same("18446744073709551615")),
-        known("super_read_only", Bool, Global, Fixed, [Some("OFF"), None]),
-        known("system_time_zone", Text, Global, ReadOnly, same("UTC")),
-        known("time_zone", Text, Both, Kept, same("+00:00")),
-        known("transaction_isolation", Text, Both, Field, same("REPEATABLE-READ")),
-        known("transaction_read_only", Bool, Both, Field, same("OFF")),
-        known("tx_isolation", Text, Both, Field, [None, Some("REPEATABLE-READ")]),
-        known("tx_read_only", Bool, Both, Field, [None, Some("OFF")]),
-        known("unique_checks", Bool, Both, Kept, same("ON")),
-        known("use_stat_tables", Text, Both, Kept, [None, Some("PREFERABLY_FOR_QUERIES")]),
-        known("version", Text, Global, ReadOnly, same("")),
-        known("wait_timeout", Number, Both, Kept, same("28800")),
-        known("warning_count", Number, Session, ReadOnly, same("0")),
+        define("auto_increment_increment", Number, Both, DefaultOnly, same("1")),
+        define("auto_increment_offset", Number, Both, DefaultOnly, same("1")),
+        define("autocommit", Bool, Both, Field, same("ON")),
+        define("binlog_format", Text, Both, Stored, [Some("ROW"), Some("MIXED")]),
+        define("binlog_row_image", Text, Both, Stored, same("FULL")),
+        define("character_set_client", Text, Both, Stored, same("utf8mb4")),
+        define("character_set_connection", Text, Both, Stored, same("utf8mb4")),
+        define("character_set_results", Text, Both, Stored, same("utf8mb4")),
+        define("collation_connection", Text, Both, Stored, same("utf8mb4_general_ci")),
+        define("completion_type", Text, Both, Field, same("NO_CHAIN")),
+        define("cte_max_recursion_depth", Number, Both, DefaultOnly, [Some("1000"), None]),
+        define("datadir", Text, Global, ReadOnly, same("/var/lib/mysql/")),
+        define("default_storage_engine", Text, Both, DefaultOnly, same("InnoDB")),
+        define("div_precision_increment", Number, Both, Field, same("4")),
+        define("error_count", Number, Session, ReadOnly, same("0")),
+        define("event_scheduler", Text, Global, Stored, [Some("ON"), Some("OFF")]),
+        define("foreign_key_checks", Bool, Both, Field, same("ON")),
+        define("group_concat_max_len", Number, Both, Stored, [Some("1024"), Some("1048576")]),
+        define("gtid_mode", Text, Global, ReadOnly, [Some("OFF"), None]),
+        define("have_profiling", Text, Global, ReadOnly, same("YES")),
+        define("identity", Number, Session, ReadOnly, same("0")),
+        define("in_transaction", Bool, Session, ReadOnly, [None, Some("OFF")]),
+        define("information_schema_stats_expiry", Number, Both, Stored, [Some("86400"), None]),
+        define("init_connect", Text, Global, DefaultOnly, same("")),
+        define("innodb_autoinc_lock_mode", Number, Global, ReadOnly, [Some("2"), Some("1")]),
+        define("innodb_deadlock_detect", Bool, Global, Field, same("ON")),
+        define("innodb_flush_log_at_trx_commit", Number, Global, Stored, same("0")),
+        define("innodb_lock_wait_timeout", Number, Both, Field, same("50")),
+        define("innodb_print_all_deadlocks", Bool, Global, Stored, same("OFF")),
+        define("innodb_rollback_on_timeout", Bool, Global, ReadOnly, same("OFF")),
+        define("innodb_snapshot_isolation", Bool, Both, Field, [None, Some("OFF")]),
+        define("innodb_stats_auto_recalc", Bool, Global, Stored, same("ON")),
+        define("innodb_stats_persistent", Bool, Global, Stored, same("ON")),
+        define("innodb_status_output", Bool, Global, Stored, same("OFF")),
+        define("innodb_status_output_locks", Bool, Global, Stored, same("OFF")),
+        define("innodb_strict_mode", Bool, Both, Stored, same("ON")),
+        define("innodb_table_locks", Bool, Both, Field, same("ON")),
+        define("interactive_timeout", Number, Both, Stored, same("28800")),
+        define("join_buffer_size", Number, Both, Stored, same("262144")),
+        define("last_insert_id", Number, Session, ReadOnly, same("0")),
+        define("license", Text, Global, ReadOnly, same("GPL")),
+        define("lock_wait_timeout", Number, Both, Field, [Some("31536000"), Some("86400")]),
+        define("log_bin", Bool, Global, ReadOnly, same("OFF")),
+        define("long_query_time", Text, Both, Stored, same("10.000000")),
+        define("low_priority_updates", Bool, Both, Stored, same("OFF")),
+        define("lower_case_table_names", Number, Global, ReadOnly, same("0")),
+        define("max_allowed_packet", Number, Global, Stored, [Some("67108864"), Some("16777216")]),
+        define("max_connections", Number, Global, Stored, same("151")),
+        define("max_execution_time", Number, Both, Field, [Some("0"), None]),
+        define("max_recursive_iterations", Number, Both, DefaultOnly, [None, Some("1000")]),
+        define("max_sp_recursion_depth", Number, Both, DefaultOnly, same("0")),
+        define("max_statement_time", Text, Both, Field, [None, Some("0.000000")]),
+        define("net_read_timeout", Number, Both, Stored, same("30")),
+        define("net_write_timeout", Number, Both, Stored, same("60")),
+        define("optimizer_switch", Text, Both, Stored, same("")),
+        define("optimizer_use_condition_selectivity", Number, Both, Stored, [None, Some("4")]),
+        define("performance_schema", Bool, Global, ReadOnly, same("ON")),
+        define("pseudo_thread_id", Number, Session, ReadOnly, same("0")),
+        define("read_buffer_size", Number, Both, Stored, same("131072")),
+        define("read_only", Bool, Global, DefaultOnly, same("OFF")),
+        define("sort_buffer_size", Number, Both, Stored, [Some("262144"), Some("2097152")]),
+        define("sql_auto_is_null", Bool, Both, DefaultOnly, same("OFF")),
+        define("sql_big_selects", Bool, Both, Stored, same("ON")),
+        define("sql_log_bin", Bool, Session, Stored, same("ON")),
+        define("sql_mode", Text, Both, Field, [Some(SQL_MODE_MYSQL), Some(SQL_MODE_MARIADB)]),
+        define("sql_notes", Bool, Both, DefaultOnly, same("ON")),
+        define("sql_safe_updates", Bool, Both, DefaultOnly, same("OFF")),
+        define("sql_select_limit", Text, Both, DefaultOnly, same("18446744073709551615")),
+        define("super_read_only", Bool, Global, DefaultOnly, [Some("OFF"), None]),
+        define("system_time_zone", Text, Global, ReadOnly, same("UTC")),
+        define("time_zone", Text, Both, Stored, same("+00:00")),
+        define("transaction_isolation", Text, Both, Field, same("REPEATABLE-READ")),
+        define("transaction_read_only", Bool, Both, Field, same("OFF")),
+        define("tx_isolation", Text, Both, Field, [None, Some("REPEATABLE-READ")]),
+        define("tx_read_only", Bool, Both, Field, [None, Some("OFF")]),
+        define("unique_checks", Bool, Both, Stored, same("ON")),
+        define("use_stat_tables", Text, Both, Stored, [None, Some("PREFERABLY_FOR_QUERIES")]),
+        define("version", Text, Global, ReadOnly, same("")),
+        define("wait_timeout", Number, Both, Stored, same("28800")),
+        define("warning_count", Number, Session, ReadOnly, same("0")),
     ]
 };
 
@@ -177,8 +177,8 @@ const KNOWN: &[Known] = {
 const NAMES: &str = include_str!("variables.txt");
 
 /// What is said of a variable that is not [known](Known).
-fn unknown(flavour: Flavour, name: &str) -> DbError {
-    let mark = match flavour.server {
+fn unmodeled_variable_error(flavor: Flavor, name: &str) -> DbError {
+    let mark = match flavor.server {
         Server::MySql97 => 'm',
         Server::MariaDb1011 => '0',
         Server::MariaDb118 => '8',
@@ -193,15 +193,15 @@ fn unknown(flavour: Flavour, name: &str) -> DbError {
     }
 }
 
-fn find(flavour: Flavour, name: &str) -> Option<&'static Known> {
-    let known = KNOWN.iter().find(|known| known.name == name)?;
-    let exists = known.usual(flavour).is_some() && flavour.has_variable(name);
+fn find(flavor: Flavor, name: &str) -> Option<&'static VariableDef> {
+    let known = VARIABLES.iter().find(|known| known.name == name)?;
+    let exists = known.usual(flavor).is_some() && flavor.has_variable(name);
     exists.then_some(known)
 }
 
-impl Known {
-    fn usual(&self, flavour: Flavour) -> Option<&'static str> {
-        self.usual[usize::from(flavour.is_mariadb())]
+impl VariableDef {
+    fn usual(&self, flavor: Flavor) -> Option<&'static str> {
+        self.usual[usize::from(flavor.is_mariadb())]
     }
 
     /// A text as a value of this kind.
@@ -214,18 +214,18 @@ impl Known {
     }
 
     /// A value as `SHOW VARIABLES` spells it.
-    fn shown(&self, value: &Value) -> String {
+    fn format_value(&self, value: &Value) -> String {
         match (self.kind, value) {
             (Kind::Bool, Value::Int(0)) => "OFF".to_owned(),
             (Kind::Bool, Value::Int(_)) => "ON".to_owned(),
-            _ => errors::shown(value),
+            _ => errors::display_value(value),
         }
     }
 }
 
 /// How the value of a variable is described: numbers are from 0, but for those that stand for words.
 pub(crate) fn kind(name: &str) -> query::Kind {
-    let known = KNOWN.iter().find(|known| known.name == name);
+    let known = VARIABLES.iter().find(|known| known.name == name);
     match known.map(|known| (known.kind, name)) {
         Some((Kind::Text, _)) => query::Kind::Text,
         Some((_, "in_transaction")) => query::Kind::Unsigned,
@@ -254,17 +254,18 @@ pub(crate) fn get(
     name: &str,
     global: bool,
 ) -> Result<Value, DbError> {
-    let known = find(store.flavour, name).ok_or_else(|| unknown(store.flavour, name))?;
-    if global && known.held == Held::Session {
+    let known =
+        find(store.flavor, name).ok_or_else(|| unmodeled_variable_error(store.flavor, name))?;
+    if global && known.scope == VariableScope::Session {
         return Err(errors::only_session_variable(name));
     }
     Ok(value(store, session, known, global))
 }
 
-fn value(store: &Store, session: SessionId, known: &Known, global: bool) -> Value {
+fn value(store: &Store, session: SessionId, known: &VariableDef, global: bool) -> Value {
     let state = store.session(session);
     match known.name {
-        "version" => return Value::text(store.flavour.version()),
+        "version" => return Value::text(store.flavor.version()),
         "in_transaction" => return Value::Int(i64::from(state.in_transaction)),
         "last_insert_id" | "identity" => return Value::Int(state.last_insert_id),
         "pseudo_thread_id" => return Value::Int(crate::exec::functions::connection_id(session)),
@@ -275,14 +276,14 @@ fn value(store: &Store, session: SessionId, known: &Known, global: bool) -> Valu
         }
         _ => {}
     }
-    let settings = match global || known.held == Held::Global {
+    let settings = match global || known.scope == VariableScope::Global {
         true => store.globals(),
         false => &state.settings,
     };
-    of_settings(settings, known, store.flavour)
+    value_from_settings(settings, known, store.flavor)
 }
 
-fn of_settings(settings: &Settings, known: &Known, flavour: Flavour) -> Value {
+fn value_from_settings(settings: &Settings, known: &VariableDef, flavor: Flavor) -> Value {
     let bool = |b: bool| Value::Int(i64::from(b));
     match known.name {
         "autocommit" => bool(settings.autocommit),
@@ -290,7 +291,7 @@ fn of_settings(settings: &Settings, known: &Known, flavour: Flavour) -> Value {
         "tx_read_only" | "transaction_read_only" => bool(settings.read_only),
         "completion_type" => Value::text(settings.completion.name()),
         "div_precision_increment" => Value::Int(settings.division_digits.into()),
-        "foreign_key_checks" => bool(settings.foreign_keys),
+        "foreign_key_checks" => bool(settings.foreign_key_checks),
         "innodb_deadlock_detect" => bool(settings.detects_deadlocks),
         "innodb_rollback_on_timeout" => bool(settings.rolls_back_on_timeout),
         "innodb_table_locks" => bool(settings.table_locks),
@@ -304,18 +305,19 @@ fn of_settings(settings: &Settings, known: &Known, flavour: Flavour) -> Value {
         "innodb_snapshot_isolation" => bool(settings.snapshot_isolation),
         name => match settings.others.get(name) {
             Some(value) => value.clone(),
-            None => known.value(known.usual(flavour).unwrap_or_default()),
+            None => known.value(known.usual(flavor).unwrap_or_default()),
         },
     }
 }
 
 /// All variables by name, as `SHOW VARIABLES` lists them.
 pub(crate) fn list(store: &Store, session: SessionId, global: bool) -> Vec<(&'static str, String)> {
-    let exists = |known: &&Known| {
-        find(store.flavour, known.name).is_some() && !(global && known.held == Held::Session)
+    let exists = |known: &&VariableDef| {
+        find(store.flavor, known.name).is_some()
+            && !(global && known.scope == VariableScope::Session)
     };
-    let known = KNOWN.iter().filter(exists);
-    let row = |k: &Known| (k.name, k.shown(&value(store, session, k, global)));
+    let known = VARIABLES.iter().filter(exists);
+    let row = |k: &VariableDef| (k.name, k.format_value(&value(store, session, k, global)));
     known.map(row).collect()
 }
 
@@ -332,7 +334,7 @@ fn number(name: &str, value: &Value) -> Result<i64, DbError> {
     }
 }
 
-fn switch(name: &str, value: &Value) -> Result<bool, DbError> {
+fn parse_bool(name: &str, value: &Value) -> Result<bool, DbError> {
     match value {
         Value::Int(0) | Value::Bool(false) => Ok(false),
         Value::Int(1) | Value::Bool(true) => Ok(true),
@@ -342,34 +344,36 @@ fn switch(name: &str, value: &Value) -> Result<bool, DbError> {
         Value::Text(s) if s.eq_ignore_ascii_case("off") || s.eq_ignore_ascii_case("false") => {
             Ok(false)
         }
-        Value::Int(_) | Value::Text(_) => Err(errors::wrong_value(name, &errors::shown(value))),
+        Value::Int(_) | Value::Text(_) => {
+            Err(errors::wrong_value(name, &errors::display_value(value)))
+        }
         _ => Err(wrong_type(name)),
     }
 }
 
 /// A number between bounds. One outside is moved to the bound, with a warning.
-fn bounded(
+fn clamp_with_warning(
     name: &str,
     value: &Value,
-    least: i64,
-    most: i64,
+    min: i64,
+    max: i64,
     warnings: &mut Vec<(u16, String)>,
 ) -> Result<i64, DbError> {
     let asked = number(name, value)?;
-    let taken = asked.clamp(least, most);
-    if taken != asked {
+    let clamped = asked.clamp(min, max);
+    if clamped != asked {
         let message = format!("Truncated incorrect {name} value: '{asked}'");
         warnings.push((1292, message));
     }
-    Ok(taken)
+    Ok(clamped)
 }
 
 /// Parses a level in the value of a variable.
-fn level(name: &str, value: &Value) -> Result<Isolation, DbError> {
-    if let Value::Int(place) = value {
-        let found = usize::try_from(*place).ok();
-        let found = found.and_then(|place| Isolation::ALL.get(place).copied());
-        return found.ok_or_else(|| errors::wrong_value(name, &place.to_string()));
+fn parse_isolation(name: &str, value: &Value) -> Result<Isolation, DbError> {
+    if let Value::Int(ordinal) = value {
+        let found = usize::try_from(*ordinal).ok();
+        let found = found.and_then(|ordinal| Isolation::ALL.get(ordinal).copied());
+        return found.ok_or_else(|| errors::wrong_value(name, &ordinal.to_string()));
     }
     let text = value.as_str().unwrap_or_default();
     let found = Isolation::ALL
@@ -391,32 +395,32 @@ pub(crate) fn set(
     name: &str,
     value: Option<&Value>,
 ) -> Result<Vec<(u16, String)>, DbError> {
-    let flavour = store.flavour;
-    let known = find(flavour, name).ok_or_else(|| unknown(flavour, name))?;
+    let flavor = store.flavor;
+    let known = find(flavor, name).ok_or_else(|| unmodeled_variable_error(flavor, name))?;
     let global = scope == Scope::Global;
-    match (known.effect, known.held, global) {
+    match (known.effect, known.scope, global) {
         (Effect::ReadOnly, ..) => return Err(errors::read_only_variable(name)),
-        (_, Held::Global, false) => return Err(errors::only_global_variable(name)),
-        (_, Held::Session, true) => return Err(errors::only_session_variable(name)),
+        (_, VariableScope::Global, false) => return Err(errors::only_global_variable(name)),
+        (_, VariableScope::Session, true) => return Err(errors::only_session_variable(name)),
         _ => {}
     }
     let value = match (value, global) {
         (Some(value), _) => value.clone(),
         (None, true) => {
-            let fresh = Settings::new(flavour, Isolation::RepeatableRead);
-            of_settings(&fresh, known, flavour)
+            let fresh = Settings::new(flavor, Isolation::RepeatableRead);
+            value_from_settings(&fresh, known, flavor)
         }
-        (None, false) => of_settings(store.globals(), known, flavour),
+        (None, false) => value_from_settings(store.globals(), known, flavor),
     };
-    if known.effect == Effect::Fixed {
-        let usual = known.usual(flavour).unwrap_or_default();
-        if known.shown(&value).eq_ignore_ascii_case(usual) {
+    if known.effect == Effect::DefaultOnly {
+        let usual = known.usual(flavor).unwrap_or_default();
+        if known.format_value(&value).eq_ignore_ascii_case(usual) {
             return Ok(Vec::new());
         }
         return Err(DbError::unsupported(format!("setting {name}"), None));
     }
     let mut warnings = Vec::new();
-    if flavour.deprecates_variable(name) {
+    if flavor.deprecates_variable(name) {
         let message = format!("'@@{name}' is deprecated and will be removed in a future release.");
         warnings.push((1287, message));
     }
@@ -424,7 +428,7 @@ pub(crate) fn set(
         true => store.globals_mut(),
         false => &mut store.session_mut(session).settings,
     };
-    change(settings, flavour, known, &value, &mut warnings)?;
+    apply_setting(settings, flavor, known, &value, &mut warnings)?;
     Ok(warnings)
 }
 
@@ -432,7 +436,7 @@ pub(crate) fn set(
 ///
 /// # Errors
 /// `unsupported` for options that would matter and are not modelled.
-pub(crate) fn start_with(store: &mut Store, option: &str) -> Result<(), DbError> {
+pub(crate) fn apply_startup_option(store: &mut Store, option: &str) -> Result<(), DbError> {
     let unsupported = || DbError::unsupported(format!("the server option {option}"), None);
     let text = option.trim_start_matches('-');
     let text = text.strip_prefix("loose-").unwrap_or(text);
@@ -442,8 +446,8 @@ pub(crate) fn start_with(store: &mut Store, option: &str) -> Result<(), DbError>
     if matches!(&*name, "gtid_mode" | "enforce_gtid_consistency") {
         return Ok(());
     }
-    let flavour = store.flavour;
-    let known = find(flavour, &name).ok_or_else(unsupported)?;
+    let flavor = store.flavor;
+    let known = find(flavor, &name).ok_or_else(unsupported)?;
     let value = match known.kind {
         Kind::Text => Value::text(value),
         _ => value
@@ -451,45 +455,47 @@ pub(crate) fn start_with(store: &mut Store, option: &str) -> Result<(), DbError>
             .map_or_else(|_| Value::text(value), Value::Int),
     };
     match known.effect {
-        Effect::Fixed => return Err(unsupported()),
+        Effect::DefaultOnly => return Err(unsupported()),
         Effect::ReadOnly if name != "innodb_rollback_on_timeout" => return Err(unsupported()),
         _ => {}
     }
-    change(store.globals_mut(), flavour, known, &value, &mut Vec::new())
+    apply_setting(store.globals_mut(), flavor, known, &value, &mut Vec::new())
 }
 
-fn change(
+fn apply_setting(
     settings: &mut Settings,
-    flavour: Flavour,
-    known: &Known,
+    flavor: Flavor,
+    known: &VariableDef,
     value: &Value,
     warnings: &mut Vec<(u16, String)>,
 ) -> Result<(), DbError> {
     let name = known.name;
     match name {
-        "autocommit" => settings.autocommit = switch(name, value)?,
-        "tx_isolation" | "transaction_isolation" => settings.isolation = level(name, value)?,
-        "tx_read_only" | "transaction_read_only" => settings.read_only = switch(name, value)?,
-        "completion_type" => settings.completion = completion(name, value)?,
+        "autocommit" => settings.autocommit = parse_bool(name, value)?,
+        "tx_isolation" | "transaction_isolation" => {
+            settings.isolation = parse_isolation(name, value)?
+        }
+        "tx_read_only" | "transaction_read_only" => settings.read_only = parse_bool(name, value)?,
+        "completion_type" => settings.completion = parse_completion(name, value)?,
         "div_precision_increment" => {
-            let digits = bounded(name, value, 0, 30, warnings)?;
+            let digits = clamp_with_warning(name, value, 0, 30, warnings)?;
             settings.division_digits = u8::try_from(digits).unwrap_or(4);
         }
-        "foreign_key_checks" => settings.foreign_keys = switch(name, value)?,
-        "innodb_deadlock_detect" => settings.detects_deadlocks = switch(name, value)?,
-        "innodb_rollback_on_timeout" => settings.rolls_back_on_timeout = switch(name, value)?,
-        "innodb_table_locks" => settings.table_locks = switch(name, value)?,
+        "foreign_key_checks" => settings.foreign_key_checks = parse_bool(name, value)?,
+        "innodb_deadlock_detect" => settings.detects_deadlocks = parse_bool(name, value)?,
+        "innodb_rollback_on_timeout" => settings.rolls_back_on_timeout = parse_bool(name, value)?,
+        "innodb_table_locks" => settings.table_locks = parse_bool(name, value)?,
         "innodb_lock_wait_timeout" => {
-            let (least, most) = flavour.row_timeout_range_s();
-            settings.row_timeout_s = bounded(name, value, least, most, warnings)?;
+            let (min, max) = flavor.row_timeout_range_s();
+            settings.row_timeout_s = clamp_with_warning(name, value, min, max, warnings)?;
         }
         "lock_wait_timeout" => {
-            let (least, most) = flavour.metadata_timeout_range_s();
-            settings.metadata_timeout_s = bounded(name, value, least, most, warnings)?;
+            let (min, max) = flavor.metadata_timeout_range_s();
+            settings.metadata_timeout_s = clamp_with_warning(name, value, min, max, warnings)?;
         }
         "max_execution_time" => settings.statement_timeout_ms = number(name, value)?,
         "max_statement_time" => {
-            let seconds: f64 = errors::shown(value).parse().unwrap_or(0.0);
+            let seconds: f64 = errors::display_value(value).parse().unwrap_or(0.0);
             settings.statement_timeout_ms = (seconds * 1_000.0) as i64;
         }
         "sql_mode" => {
@@ -503,12 +509,12 @@ fn change(
             settings.strict = text.contains("STRICT") || text.contains("TRADITIONAL");
             settings.others.insert(name.into(), value.clone());
         }
-        "innodb_snapshot_isolation" => settings.snapshot_isolation = switch(name, value)?,
+        "innodb_snapshot_isolation" => settings.snapshot_isolation = parse_bool(name, value)?,
         _ => {
             let value = match known.kind {
-                Kind::Bool => Value::Int(i64::from(switch(name, value)?)),
+                Kind::Bool => Value::Int(i64::from(parse_bool(name, value)?)),
                 Kind::Number => Value::Int(number(name, value)?),
-                Kind::Text => Value::text(errors::shown(value)),
+                Kind::Text => Value::text(errors::display_value(value)),
             };
             let name: Arc<str> = name.into();
             settings.others.insert(name, value);
@@ -517,7 +523,7 @@ fn change(
     Ok(())
 }
 
-fn completion(name: &str, value: &Value) -> Result<Completion, DbError> {
+fn parse_completion(name: &str, value: &Value) -> Result<Completion, DbError> {
     let found = Completion::ALL.into_iter().enumerate().find(|(i, kind)| {
         value.as_int() == Some(*i as i64)
             || value
@@ -526,6 +532,6 @@ fn completion(name: &str, value: &Value) -> Result<Completion, DbError> {
     });
     match found {
         Some((_, kind)) => Ok(kind),
-        None => Err(errors::wrong_value(name, &errors::shown(value))),
+        None => Err(errors::wrong_value(name, &errors::display_value(value))),
     }
 }

@@ -7,45 +7,48 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 
-use super::layout::Shape;
-use crate::exec::program::Stored;
-use crate::flavor::Flavour;
+use super::layout::TableLayout;
+use crate::exec::program::StoredProgram;
+use crate::flavor::Flavor;
 use crate::utility::lock_views;
 use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::catalog::{Catalog, Relation, TableId, View};
-use rowlock_sql_mysql_sqlite::plan::program::{Firing, Locals, Program, ProgramKind};
+use rowlock_sql_mysql_sqlite::plan::program::{Locals, Program, ProgramKind, TriggerTiming};
 use rowlock_sql_mysql_sqlite::plan::query::Kind;
 
 /// The schema of the one database.
 #[derive(Clone, Debug, Default)]
 pub struct Schema {
     names: BTreeMap<Arc<str>, TableId>,
-    shapes: BTreeMap<TableId, Rc<Shape>>,
+    layouts: BTreeMap<TableId, Rc<TableLayout>>,
     views: BTreeMap<Arc<str>, Arc<View>>,
     /// Temporary tables, by their sessions and names.
     temporaries: BTreeMap<(SessionId, Arc<str>), TableId>,
     /// Procedures, functions and triggers. Triggers of one table and event fire in this order.
-    programs: Vec<Rc<Stored>>,
+    programs: Vec<Rc<StoredProgram>>,
     /// Names this version of the schema; plans are made for one.
     pub stamp: u64,
 }
 
 impl Schema {
     /// The table called `name`.
-    pub fn table(&self, name: &str) -> Option<&Rc<Shape>> {
-        self.shapes.get(self.names.get(name)?)
+    pub fn table(&self, name: &str) -> Option<&Rc<TableLayout>> {
+        self.layouts.get(self.names.get(name)?)
     }
 
     /// The temporary table of a session called `name`.
-    pub fn temporary(&self, session: SessionId, name: &str) -> Option<&Rc<Shape>> {
+    pub fn temporary(&self, session: SessionId, name: &str) -> Option<&Rc<TableLayout>> {
         let own = self
-            .temporaries_of(session)
+            .temporary_tables(session)
             .find(|(own, _)| &***own == name);
-        self.shapes.get(&own?.1)
+        self.layouts.get(&own?.1)
     }
 
     /// The temporary tables of a session.
-    pub fn temporaries_of(&self, session: SessionId) -> impl Iterator<Item = (&Arc<str>, TableId)> {
+    pub fn temporary_tables(
+        &self,
+        session: SessionId,
+    ) -> impl Iterator<Item = (&Arc<str>, TableId)> {
         let own = self
             .temporaries
             .iter()
@@ -54,26 +57,26 @@ impl Schema {
     }
 
     /// Puts a temporary table of a session in.
-    pub fn put_temporary(&mut self, session: SessionId, shape: Shape, stamp: u64) {
-        let (name, id) = (Arc::clone(&shape.table.name), shape.table.id);
+    pub fn put_temporary(&mut self, session: SessionId, layout: TableLayout, stamp: u64) {
+        let (name, id) = (Arc::clone(&layout.table.name), layout.table.id);
         self.temporaries.insert((session, name), id);
-        self.shapes.insert(id, Rc::new(shape));
+        self.layouts.insert(id, Rc::new(layout));
         self.stamp = stamp;
     }
 
     /// How a table is stored.
-    pub fn shape(&self, table: TableId) -> Option<&Rc<Shape>> {
-        self.shapes.get(&table)
+    pub fn layout(&self, table: TableId) -> Option<&Rc<TableLayout>> {
+        self.layouts.get(&table)
     }
 
     /// All tables, by number.
-    pub fn shapes(&self) -> impl Iterator<Item = &Rc<Shape>> {
-        self.shapes.values()
+    pub fn layouts(&self) -> impl Iterator<Item = &Rc<TableLayout>> {
+        self.layouts.values()
     }
 
     /// All tables, by name.
-    pub fn by_name(&self) -> impl Iterator<Item = &Rc<Shape>> {
-        self.names.values().filter_map(|id| self.shapes.get(id))
+    pub fn tables_by_name(&self) -> impl Iterator<Item = &Rc<TableLayout>> {
+        self.names.values().filter_map(|id| self.layouts.get(id))
     }
 
     /// The names of tables and views, in order.
@@ -89,17 +92,17 @@ impl Schema {
     }
 
     /// Puts a table in, in place of the one with its number.
-    pub fn put(&mut self, shape: Shape, stamp: u64) {
-        let id = shape.table.id;
+    pub fn put(&mut self, layout: TableLayout, stamp: u64) {
+        let id = layout.table.id;
         let old = self.names.iter().find(|(_, other)| **other == id);
         if let Some(old) = old.map(|(name, _)| Arc::clone(name))
-            && old != shape.table.name
+            && old != layout.table.name
         {
-            self.rename_table_of_triggers(&old, &shape.table.name);
+            self.rename_table_of_triggers(&old, &layout.table.name);
         }
         self.names.retain(|_, other| *other != id);
-        self.names.insert(Arc::clone(&shape.table.name), id);
-        self.shapes.insert(id, Rc::new(shape));
+        self.names.insert(Arc::clone(&layout.table.name), id);
+        self.layouts.insert(id, Rc::new(layout));
         self.stamp = stamp;
     }
 
@@ -107,7 +110,7 @@ impl Schema {
     pub fn remove(&mut self, table: TableId, stamp: u64) {
         self.names.retain(|_, other| *other != table);
         self.temporaries.retain(|_, other| *other != table);
-        self.shapes.remove(&table);
+        self.layouts.remove(&table);
         self.stamp = stamp;
     }
 
@@ -126,12 +129,12 @@ impl Schema {
     }
 
     /// All programs.
-    pub fn programs(&self) -> impl Iterator<Item = &Rc<Stored>> {
+    pub fn programs(&self) -> impl Iterator<Item = &Rc<StoredProgram>> {
         self.programs.iter()
     }
 
     /// The program called `name`. Names of triggers depend on case.
-    pub fn program(&self, kind: ProgramKind, name: &str) -> Option<&Rc<Stored>> {
+    pub fn program(&self, kind: ProgramKind, name: &str) -> Option<&Rc<StoredProgram>> {
         self.programs.iter().find(|stored| {
             let own = &stored.program.name;
             let same = match kind {
@@ -143,26 +146,29 @@ impl Schema {
     }
 
     /// The triggers of a table for a change, in the order in which they fire.
-    pub fn triggers(&self, table: &str, firing: Firing) -> Vec<Rc<Stored>> {
-        let fires = |stored: &&Rc<Stored>| {
-            stored.program.firing() == Some(firing)
+    pub fn triggers(&self, table: &str, firing: TriggerTiming) -> Vec<Rc<StoredProgram>> {
+        let fires = |stored: &&Rc<StoredProgram>| {
+            stored.program.timing() == Some(firing)
                 && stored.program.table.as_deref() == Some(table)
         };
         self.programs.iter().filter(fires).cloned().collect()
     }
 
     /// Puts a program in, before the one at `place` or behind all.
-    pub fn put_program(&mut self, stored: Rc<Stored>, place: Option<usize>, stamp: u64) {
-        let place = place.unwrap_or(self.programs.len());
-        self.programs.insert(place, stored);
+    pub fn put_program(&mut self, stored: Rc<StoredProgram>, position: Option<usize>, stamp: u64) {
+        let position = position.unwrap_or(self.programs.len());
+        self.programs.insert(position, stored);
         self.stamp = stamp;
     }
 
     /// Takes a program out.
     pub fn remove_program(&mut self, kind: ProgramKind, name: &str, stamp: u64) {
-        let gone = self.program(kind, name).cloned();
-        self.programs
-            .retain(|stored| !gone.as_ref().is_some_and(|gone| Rc::ptr_eq(gone, stored)));
+        let removed = self.program(kind, name).cloned();
+        self.programs.retain(|stored| {
+            !removed
+                .as_ref()
+                .is_some_and(|removed| Rc::ptr_eq(removed, stored))
+        });
         self.stamp = stamp;
     }
 
@@ -177,18 +183,18 @@ impl Schema {
             if stored.program.table.as_deref() == Some(from) {
                 let mut program = Program::clone(&stored.program);
                 program.table = Some(Arc::clone(to));
-                *stored = Rc::new(Stored::new(Arc::new(program)));
+                *stored = Rc::new(StoredProgram::new(Arc::new(program)));
             }
         }
     }
 
     /// Tables with foreign keys to a table, and which of them.
-    pub fn children(&self, parent: &str) -> Vec<(Rc<Shape>, usize)> {
+    pub fn child_tables(&self, parent: &str) -> Vec<(Rc<TableLayout>, usize)> {
         let mut children = Vec::new();
-        for shape in self.by_name() {
-            for (at, key) in shape.table.foreign_keys.iter().enumerate() {
+        for layout in self.tables_by_name() {
+            for (at, key) in layout.table.foreign_keys.iter().enumerate() {
                 if &*key.parent == parent {
-                    children.push((Rc::clone(shape), at));
+                    children.push((Rc::clone(layout), at));
                 }
             }
         }
@@ -196,7 +202,7 @@ impl Schema {
     }
 
     /// Whether the digest has sessions in it: those that own temporary tables.
-    pub fn names_sessions(&self) -> bool {
+    pub fn mentions_sessions(&self) -> bool {
         !self.temporaries.is_empty()
     }
 
@@ -209,11 +215,11 @@ impl Schema {
         let owned: Vec<_> = owned.collect();
         for (name, id) in self.names.iter().chain(owned) {
             name.hash(digest);
-            let Some(shape) = self.shapes.get(id) else {
+            let Some(layout) = self.layouts.get(id) else {
                 continue;
             };
-            digest.word(shape.definition);
-            for index in &shape.indexes {
+            digest.word(layout.definition_hash);
+            for index in &layout.indexes {
                 digest.word(rank(index.created));
             }
         }
@@ -230,13 +236,13 @@ impl Schema {
 
 /// Where the names of a statement are looked up.
 #[derive(Debug)]
-pub struct Names<'s> {
+pub struct NameResolver<'s> {
     /// The schema.
     pub schema: &'s Schema,
     /// The server, for its own views.
-    pub flavour: Flavour,
+    pub flavor: Flavor,
     /// The database that has tables.
-    pub home: &'s str,
+    pub user_database: &'s str,
     /// The database in use.
     pub database: &'s str,
     /// Whose temporary tables there are.
@@ -247,18 +253,18 @@ pub struct Names<'s> {
     pub division_digits: u8,
 }
 
-impl Catalog for Names<'_> {
+impl Catalog for NameResolver<'_> {
     fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation> {
         let schema = schema.unwrap_or(self.database);
-        if schema != self.home {
-            let view = lock_views::find(self.flavour, schema, name)?;
+        if schema != self.user_database {
+            let view = lock_views::find(self.flavor, schema, name)?;
             return Some(Relation::Virtual(view));
         }
-        if let Some(shape) = self.schema.temporary(self.session, name) {
-            return Some(Relation::Table(Arc::clone(&shape.table)));
+        if let Some(layout) = self.schema.temporary(self.session, name) {
+            return Some(Relation::Table(Arc::clone(&layout.table)));
         }
-        if let Some(shape) = self.schema.table(name) {
-            return Some(Relation::Table(Arc::clone(&shape.table)));
+        if let Some(layout) = self.schema.table(name) {
+            return Some(Relation::Table(Arc::clone(&layout.table)));
         }
         let view = self.schema.view(name)?;
         Some(Relation::View(Arc::clone(view)))
@@ -268,7 +274,7 @@ impl Catalog for Names<'_> {
         self.database
     }
 
-    fn kind_of_variable(&self, name: &str) -> Kind {
+    fn variable_kind(&self, name: &str) -> Kind {
         crate::session::variables::kind(name)
     }
 
@@ -281,11 +287,11 @@ impl Catalog for Names<'_> {
         self.locals
     }
 
-    fn division_digits(&self) -> u8 {
+    fn div_precision_increment(&self) -> u8 {
         self.division_digits
     }
 
-    fn clock_is_timestamp(&self) -> bool {
-        self.flavour.clock_is_timestamp()
+    fn now_is_timestamp(&self) -> bool {
+        self.flavor.clock_is_timestamp()
     }
 }

@@ -7,21 +7,24 @@ use std::rc::Rc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Row, Value};
 
-use super::key::{Key, Part, Pos};
-use super::layout::{IndexShape, Shape};
+use super::key::{Key, KeyField, Pos};
+use super::layout::{IndexLayout, TableLayout};
 use super::store::Store;
-use super::write::{Child, ForeignKeyError, Obstacle, Progress};
-use crate::lock::{Mode, OnBusy, Span, TableMode};
-use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, Reference};
+use super::write::{CascadedWrite, ForeignKeyError, WriteError, WriteProgress};
+use crate::lock::{LockKind, LockWaitPolicy, Mode, TableMode};
+use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, ReferentialAction};
 
 /// The index whose first columns are these, in this order.
-fn supporting<'s>(shape: &'s Shape, columns: &[usize]) -> Option<(usize, &'s IndexShape)> {
-    let fits = |(_, index): &(usize, &IndexShape)| index.columns.starts_with(columns);
-    shape.indexes.iter().enumerate().find(fits)
+fn supporting_index<'s>(
+    layout: &'s TableLayout,
+    columns: &[usize],
+) -> Option<(usize, &'s IndexLayout)> {
+    let fits = |(_, index): &(usize, &IndexLayout)| index.columns.starts_with(columns);
+    layout.indexes.iter().enumerate().find(fits)
 }
 
 /// The columns of the parent that a foreign key is about.
-fn parent_columns(parent: &Shape, key: &ForeignKey) -> Vec<usize> {
+fn parent_columns(parent: &TableLayout, key: &ForeignKey) -> Vec<usize> {
     if key.parent_columns.is_empty() {
         let clustered = parent.clustered();
         return clustered.columns[..clustered.declared_columns].to_vec();
@@ -33,10 +36,10 @@ fn parent_columns(parent: &Shape, key: &ForeignKey) -> Vec<usize> {
 }
 
 /// The values of a key as the first fields of an index; `None` if one is NULL.
-fn parts(index: &IndexShape, values: &[Value]) -> Option<Vec<Part>> {
+fn key_prefix(index: &IndexLayout, values: &[Value]) -> Option<Vec<KeyField>> {
     let part = |(at, value): (usize, &Value)| {
-        let part = index.ascending_part(at, value);
-        (!part.is_null()).then(|| part.directed(index.descending[at]))
+        let part = index.ascending_field(at, value);
+        (!part.is_null()).then(|| part.with_direction(index.descending[at]))
     };
     values.iter().enumerate().map(part).collect()
 }
@@ -45,10 +48,10 @@ impl Store {
     fn foreign_key_error(
         &self,
         is_child: bool,
-        child: &Shape,
+        child: &TableLayout,
         key: &ForeignKey,
-        parent: &Shape,
-    ) -> Obstacle {
+        parent: &TableLayout,
+    ) -> WriteError {
         let quoted = |names: Vec<&str>| {
             let names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
             names.join(", ")
@@ -67,14 +70,14 @@ impl Store {
         );
         for (event, action) in [("DELETE", key.on_delete), ("UPDATE", key.on_update)] {
             let action = match action {
-                Reference::NoAction | Reference::SetDefault => continue,
-                Reference::Restrict => "RESTRICT",
-                Reference::Cascade => "CASCADE",
-                Reference::SetNull => "SET NULL",
+                ReferentialAction::NoAction | ReferentialAction::SetDefault => continue,
+                ReferentialAction::Restrict => "RESTRICT",
+                ReferentialAction::Cascade => "CASCADE",
+                ReferentialAction::SetNull => "SET NULL",
             };
             let _ = write!(constraint, " ON {event} {action}");
         }
-        Obstacle::ForeignKey(ForeignKeyError {
+        WriteError::ForeignKey(ForeignKeyError {
             is_child,
             constraint,
         })
@@ -85,11 +88,11 @@ impl Store {
         let Some(parent) = self.schema().table(&key.parent).cloned() else {
             return false;
         };
-        let Some((_, index)) = supporting(&parent, &parent_columns(&parent, key)) else {
+        let Some((_, index)) = supporting_index(&parent, &parent_columns(&parent, key)) else {
             return true;
         };
         let values: Vec<Value> = key.columns.iter().map(|at| row[*at].clone()).collect();
-        parts(index, &values).is_none_or(|parts| {
+        key_prefix(index, &values).is_none_or(|parts| {
             let mut records = self.records(index.id).iter();
             records.any(|(found, record)| found.starts_with(&parts) && !record.newest.deleted)
         })
@@ -100,49 +103,49 @@ impl Store {
     pub(crate) fn check_parents_first(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         old: Option<&Row>,
         row: &Row,
-    ) -> Result<(), Obstacle> {
-        if !self.flavour.checks_foreign_keys_first() || shape.table.foreign_keys.is_empty() {
+    ) -> Result<(), WriteError> {
+        if !self.flavor.checks_foreign_keys_first() || layout.table.foreign_keys.is_empty() {
             return Ok(());
         }
-        for at in 0..shape.indexes.len() {
-            self.check_parents(session, shape, at, old, row)?;
+        for at in 0..layout.indexes.len() {
+            self.check_parents(session, layout, at, old, row)?;
         }
         Ok(())
     }
 
     /// Before a row's record goes into index `at`, where that is when foreign keys are checked: those that
     /// this index is for.
-    pub(crate) fn check_parents_of(
+    pub(crate) fn check_parents_for_index(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         at: usize,
         row: &Row,
-    ) -> Result<(), Obstacle> {
-        if self.flavour.checks_foreign_keys_first() {
+    ) -> Result<(), WriteError> {
+        if self.flavor.checks_foreign_keys_first() {
             return Ok(());
         }
-        self.check_parents(session, shape, at, None, row)
+        self.check_parents(session, layout, at, None, row)
     }
 
     /// The parents of a row, as far as index `at` is for them; not those that it had before.
     fn check_parents(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         at: usize,
         old: Option<&Row>,
         row: &Row,
-    ) -> Result<(), Obstacle> {
-        if !self.session(session).settings.foreign_keys {
+    ) -> Result<(), WriteError> {
+        if !self.session(session).settings.foreign_key_checks {
             return Ok(());
         }
-        let table = std::sync::Arc::clone(&shape.table);
+        let table = std::sync::Arc::clone(&layout.table);
         for key in &table.foreign_keys {
-            if supporting(shape, &key.columns).map(|(at, _)| at) != Some(at) {
+            if supporting_index(layout, &key.columns).map(|(at, _)| at) != Some(at) {
                 continue;
             }
             let same = |old: &Row| key.columns.iter().all(|c| old[*c] == row[*c]);
@@ -154,15 +157,15 @@ impl Store {
                 continue;
             };
             let columns = parent_columns(&parent, key);
-            let Some((_, index)) = supporting(&parent, &columns) else {
+            let Some((_, index)) = supporting_index(&parent, &columns) else {
                 continue;
             };
-            let Some(parts) = parts(index, &values) else {
+            let Some(parts) = key_prefix(index, &values) else {
                 continue;
             };
             self.lock_table(session, parent.table.id, TableMode::IntentionShared);
             if !self.lock_parent(session, &parent, index, &parts)? {
-                return Err(self.foreign_key_error(true, shape, key, &parent));
+                return Err(self.foreign_key_error(true, layout, key, &parent));
             }
         }
         Ok(())
@@ -172,10 +175,10 @@ impl Store {
     fn lock_parent(
         &mut self,
         session: SessionId,
-        parent: &Shape,
-        index: &IndexShape,
-        parts: &[Part],
-    ) -> Result<bool, Obstacle> {
+        parent: &TableLayout,
+        index: &IndexLayout,
+        parts: &[KeyField],
+    ) -> Result<bool, WriteError> {
         let gaps = self.trx(session).level > Isolation::ReadCommitted;
         let prefix = Key(parts.into());
         let first = self.records(index.id).iter_from(&prefix).next();
@@ -193,8 +196,8 @@ impl Store {
                             index,
                             &pos,
                             mode,
-                            Span::Gap,
-                            OnBusy::Wait,
+                            LockKind::Gap,
+                            LockWaitPolicy::Wait,
                         )?;
                     }
                     return Ok(false);
@@ -206,13 +209,13 @@ impl Store {
                 index,
                 &pos,
                 mode,
-                Span::Record,
-                OnBusy::Wait,
+                LockKind::Record,
+                LockWaitPolicy::Wait,
             )?;
             let record = self.records(index.id).get(&found);
             if let Some(record) = record {
                 if self.is_changed_since_view(session, record) {
-                    return Err(Obstacle::Changed);
+                    return Err(WriteError::RecordChanged);
                 }
                 if !record.newest.deleted {
                     return Ok(true);
@@ -223,11 +226,11 @@ impl Store {
     }
 
     /// The index of a table to which its children refer; where they refer to several, that of the first.
-    pub(crate) fn referenced_index(&self, shape: &Shape) -> usize {
-        let children = self.schema().children(&shape.table.name);
+    pub(crate) fn referenced_index(&self, layout: &TableLayout) -> usize {
+        let children = self.schema().child_tables(&layout.table.name);
         let first = children.first().and_then(|(child, at)| {
-            let columns = parent_columns(shape, &child.table.foreign_keys[*at]);
-            supporting(shape, &columns)
+            let columns = parent_columns(layout, &child.table.foreign_keys[*at]);
+            supporting_index(layout, &columns)
         });
         first.map_or(0, |(index, _)| index)
     }
@@ -236,34 +239,34 @@ impl Store {
     pub(crate) fn check_children(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         old: &Row,
         new: Option<&Row>,
         by: Option<&Row>,
-        progress: &mut Progress,
-    ) -> Result<(), Obstacle> {
+        progress: &mut WriteProgress,
+    ) -> Result<(), WriteError> {
         self.finish_child(session, progress)?;
-        if !self.session(session).settings.foreign_keys {
+        if !self.session(session).settings.foreign_key_checks {
             return Ok(());
         }
-        let kept = new.or(by.filter(|_| self.flavour.keeps_children_of_replaced()));
-        let children = self.schema().children(&shape.table.name);
+        let kept = new.or(by.filter(|_| self.flavor.keeps_children_of_replaced()));
+        let children = self.schema().child_tables(&layout.table.name);
         for (child, at) in children {
             let key = child.table.foreign_keys[at].clone();
-            let columns = parent_columns(shape, &key);
+            let columns = parent_columns(layout, &key);
             let values: Vec<Value> = columns.iter().map(|c| old[*c].clone()).collect();
-            let goes = kept.is_none_or(|new| columns.iter().any(|c| new[*c] != old[*c]));
-            if !goes {
+            let key_changes = kept.is_none_or(|new| columns.iter().any(|c| new[*c] != old[*c]));
+            if !key_changes {
                 continue;
             }
-            let Some((_, index)) = supporting(&child, &key.columns) else {
+            let Some((_, index)) = supporting_index(&child, &key.columns) else {
                 continue;
             };
-            let Some(parts) = parts(index, &values) else {
+            let Some(parts) = key_prefix(index, &values) else {
                 continue;
             };
             let index = index.clone();
-            self.take_children_along(session, shape, &child, &key, &index, &parts, new, progress)?;
+            self.cascade_to_children(session, layout, &child, &key, &index, &parts, new, progress)?;
         }
         Ok(())
     }
@@ -272,15 +275,15 @@ impl Store {
     fn finish_child(
         &mut self,
         session: SessionId,
-        progress: &mut Progress,
-    ) -> Result<(), Obstacle> {
+        progress: &mut WriteProgress,
+    ) -> Result<(), WriteError> {
         let Some(mut child) = progress.child.take() else {
             return Ok(());
         };
-        let shape = self.shape(child.table);
+        let layout = self.layout(child.table);
         let result = match &child.new {
-            None => self.delete_row(session, &shape, &child.old, None, &mut child.progress),
-            Some(new) => self.update_row(session, &shape, &child.old, new, &mut child.progress),
+            None => self.delete_row(session, &layout, &child.old, None, &mut child.progress),
+            Some(new) => self.update_row(session, &layout, &child.old, new, &mut child.progress),
         };
         if result.is_err() {
             progress.child = Some(child);
@@ -289,28 +292,30 @@ impl Store {
     }
 
     #[expect(clippy::too_many_arguments, reason = "a foreign key has two sides")]
-    fn take_children_along(
+    fn cascade_to_children(
         &mut self,
         session: SessionId,
-        parent: &Shape,
-        child: &Rc<Shape>,
+        parent: &TableLayout,
+        child: &Rc<TableLayout>,
         key: &ForeignKey,
-        index: &IndexShape,
-        parts: &[Part],
+        index: &IndexLayout,
+        parts: &[KeyField],
         new: Option<&Row>,
-        progress: &mut Progress,
-    ) -> Result<(), Obstacle> {
+        progress: &mut WriteProgress,
+    ) -> Result<(), WriteError> {
         let action = if new.is_none() {
             key.on_delete
         } else {
             key.on_update
         };
-        let refuses = matches!(
+        let restricts = matches!(
             action,
-            Reference::NoAction | Reference::Restrict | Reference::SetDefault
+            ReferentialAction::NoAction
+                | ReferentialAction::Restrict
+                | ReferentialAction::SetDefault
         );
-        let record_only = self.flavour.cascade_reads_child_shared();
-        let shared = record_only || refuses;
+        let record_only = self.flavor.cascade_reads_child_shared();
+        let shared = record_only || restricts;
         let (mode, intention) = if shared {
             (Mode::S, TableMode::IntentionShared)
         } else {
@@ -332,77 +337,98 @@ impl Store {
                             index,
                             &pos,
                             mode,
-                            Span::Gap,
-                            OnBusy::Wait,
+                            LockKind::Gap,
+                            LockWaitPolicy::Wait,
                         )?;
                     }
                     return Ok(());
                 }
             };
-            let span = if gaps && !record_only {
-                Span::NextKey
+            let kind = if gaps && !record_only {
+                LockKind::NextKey
             } else {
-                Span::Record
+                LockKind::Record
             };
-            self.lock_record(session, child, index, &pos, mode, span, OnBusy::Wait)?;
+            self.lock_record(
+                session,
+                child,
+                index,
+                &pos,
+                mode,
+                kind,
+                LockWaitPolicy::Wait,
+            )?;
             let record = self.records(index.id).get(&found);
             let row_key = record
                 .filter(|r| !r.newest.deleted)
                 .map(|r| r.row_key.clone().unwrap_or_else(|| found.clone()));
             if let Some(row_key) = row_key {
-                if refuses {
+                if restricts {
                     return Err(self.foreign_key_error(false, child, key, parent));
                 }
-                self.take_along(session, parent, child, key, &row_key, new, progress)?;
+                self.cascade_to_row(session, parent, child, key, &row_key, new, progress)?;
             }
             pos = self.records(index.id).successor(&found);
         }
     }
 
     #[expect(clippy::too_many_arguments, reason = "a foreign key has two sides")]
-    fn take_along(
+    fn cascade_to_row(
         &mut self,
         session: SessionId,
-        parent: &Shape,
-        child: &Rc<Shape>,
+        parent: &TableLayout,
+        child: &Rc<TableLayout>,
         key: &ForeignKey,
         row_key: &Key,
         new: Option<&Row>,
-        progress: &mut Progress,
-    ) -> Result<(), Obstacle> {
+        progress: &mut WriteProgress,
+    ) -> Result<(), WriteError> {
         self.lock_table(session, child.table.id, TableMode::IntentionExclusive);
         let clustered = child.clustered();
         let pos = Pos::Record(row_key.clone());
-        let (mode, span) = (Mode::X, Span::Record);
-        self.lock_record(session, child, clustered, &pos, mode, span, OnBusy::Wait)?;
+        let (mode, kind) = (Mode::X, LockKind::Record);
+        self.lock_record(
+            session,
+            child,
+            clustered,
+            &pos,
+            mode,
+            kind,
+            LockWaitPolicy::Wait,
+        )?;
         let Some(old) = self.newest_row(child, row_key) else {
             return Ok(());
         };
         let changed = match (new, key.on_delete, key.on_update) {
-            (None, Reference::Cascade, _) => None,
-            (None, ..) => Some(self.with_columns(key, &old, None)),
-            (Some(new), _, Reference::Cascade) => {
+            (None, ReferentialAction::Cascade, _) => None,
+            (None, ..) => Some(self.with_foreign_key_values(key, &old, None)),
+            (Some(new), _, ReferentialAction::Cascade) => {
                 let columns = parent_columns(parent, key);
                 let values: Vec<Value> = columns.iter().map(|c| new[*c].clone()).collect();
-                Some(self.with_columns(key, &old, Some(&values)))
+                Some(self.with_foreign_key_values(key, &old, Some(&values)))
             }
-            (Some(_), ..) => Some(self.with_columns(key, &old, None)),
+            (Some(_), ..) => Some(self.with_foreign_key_values(key, &old, None)),
         };
-        progress.child = Some(Box::new(Child {
+        progress.child = Some(Box::new(CascadedWrite {
             table: child.table.id,
             old,
             new: changed,
-            progress: Progress {
-                base: progress.base,
+            progress: WriteProgress {
+                undo_start: progress.undo_start,
                 cascaded: true,
-                ..Progress::default()
+                ..WriteProgress::default()
             },
         }));
         self.finish_child(session, progress)
     }
 
     /// A child row with other values in the columns of its foreign key: NULL if there are none.
-    fn with_columns(&self, key: &ForeignKey, old: &Row, values: Option<&[Value]>) -> Row {
+    fn with_foreign_key_values(
+        &self,
+        key: &ForeignKey,
+        old: &Row,
+        values: Option<&[Value]>,
+    ) -> Row {
         let mut row = old.to_vec();
         for (i, column) in key.columns.iter().enumerate() {
             row[*column] = values.map_or(Value::Null, |values| values[i].clone());

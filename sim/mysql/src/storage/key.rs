@@ -7,12 +7,12 @@ use rowlock_model::Value;
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
 
-use rowlock_sql_mysql_sqlite::types::{Collation, Order};
+use rowlock_sql_mysql_sqlite::types::{Collation, CollationOrder};
 
 /// One field of a key. Fields of one column are of one kind, `NULL` aside, so their order is the
 /// column's; `NULL` comes first.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Part {
+pub enum KeyField {
     /// `NULL`.
     Null,
     /// A whole number.
@@ -26,91 +26,91 @@ pub enum Part {
     /// A point in time, a day, a time of day.
     Time(i64),
     /// One of the others, of a column that the index has in descending order.
-    Descending(Rc<Part>),
+    Descending(Rc<KeyField>),
 }
 
-impl Part {
+impl KeyField {
     /// The key field of a value of a column with this collation.
-    pub fn of(value: &Value, collation: Collation) -> Part {
+    pub fn from_value(value: &Value, collation: Collation) -> KeyField {
         match value {
-            Value::Null | Value::Array(_) => Part::Null,
-            Value::Bool(b) => Part::Int(i64::from(*b)),
-            Value::Int(i) => Part::Int(*i),
+            Value::Null | Value::Array(_) => KeyField::Null,
+            Value::Bool(b) => KeyField::Int(i64::from(*b)),
+            Value::Int(i) => KeyField::Int(*i),
             Value::Float(x) => {
                 let bits = (x + 0.0).to_bits();
-                let turned = if bits >> 63 == 0 {
+                let sortable = if bits >> 63 == 0 {
                     bits | 1 << 63
                 } else {
                     !bits
                 };
-                Part::Float(turned)
+                KeyField::Float(sortable)
             }
             Value::Decimal(d) => {
                 let d = d.normalize();
                 match d.to_i64().filter(|i| Decimal::from(*i) == d) {
-                    Some(i) => Part::Int(i),
-                    None => Part::Decimal(d),
+                    Some(i) => KeyField::Int(i),
+                    None => KeyField::Decimal(d),
                 }
             }
-            Value::Text(s) => Part::Text(sort_key(s, collation).into()),
-            Value::Bytes(b) => Part::Text(Rc::from(&b[..])),
-            Value::Date(d) => Part::Time(i64::from(*d) * 86_400_000_000),
-            Value::Time(t) | Value::Timestamp(t) | Value::TimestampTz(t) => Part::Time(*t),
-            Value::Interval { micros, .. } => Part::Time(*micros),
+            Value::Text(s) => KeyField::Text(sort_key(s, collation).into()),
+            Value::Bytes(b) => KeyField::Text(Rc::from(&b[..])),
+            Value::Date(d) => KeyField::Time(i64::from(*d) * 86_400_000_000),
+            Value::Time(t) | Value::Timestamp(t) | Value::TimestampTz(t) => KeyField::Time(*t),
+            Value::Interval { micros, .. } => KeyField::Time(*micros),
         }
     }
 
     /// Whether it is `NULL`.
     pub fn is_null(&self) -> bool {
-        matches!(self.ascending(), Part::Null)
+        matches!(self.ascending(), KeyField::Null)
     }
 
     /// The field as it is in an ascending column.
-    pub fn ascending(&self) -> &Part {
+    pub fn ascending(&self) -> &KeyField {
         match self {
-            Part::Descending(part) => part,
+            KeyField::Descending(part) => part,
             other => other,
         }
     }
 
     /// The field as it is in a column of this direction.
     #[must_use]
-    pub fn directed(self, descending: bool) -> Part {
+    pub fn with_direction(self, descending: bool) -> KeyField {
         match descending {
-            true => Part::Descending(Rc::new(self)),
+            true => KeyField::Descending(Rc::new(self)),
             false => self,
         }
     }
 
     fn rank(&self) -> u8 {
         match self {
-            Part::Null => 0,
-            Part::Int(_) | Part::Decimal(_) | Part::Float(_) => 1,
-            Part::Time(_) => 2,
-            Part::Text(_) => 3,
-            Part::Descending(_) => 4,
+            KeyField::Null => 0,
+            KeyField::Int(_) | KeyField::Decimal(_) | KeyField::Float(_) => 1,
+            KeyField::Time(_) => 2,
+            KeyField::Text(_) => 3,
+            KeyField::Descending(_) => 4,
         }
     }
 }
 
-impl Ord for Part {
-    fn cmp(&self, other: &Part) -> Ordering {
+impl Ord for KeyField {
+    fn cmp(&self, other: &KeyField) -> Ordering {
         match (self, other) {
-            (Part::Int(a), Part::Int(b)) => a.cmp(b),
-            (Part::Decimal(a), Part::Decimal(b)) => a.cmp(b),
-            (Part::Int(a), Part::Decimal(b)) => Decimal::from(*a).cmp(b),
-            (Part::Decimal(a), Part::Int(b)) => a.cmp(&Decimal::from(*b)),
-            (Part::Float(a), Part::Float(b)) => a.cmp(b),
-            (Part::Text(a), Part::Text(b)) => a.cmp(b),
-            (Part::Time(a), Part::Time(b)) => a.cmp(b),
-            (Part::Descending(a), Part::Descending(b)) => b.cmp(a),
+            (KeyField::Int(a), KeyField::Int(b)) => a.cmp(b),
+            (KeyField::Decimal(a), KeyField::Decimal(b)) => a.cmp(b),
+            (KeyField::Int(a), KeyField::Decimal(b)) => Decimal::from(*a).cmp(b),
+            (KeyField::Decimal(a), KeyField::Int(b)) => a.cmp(&Decimal::from(*b)),
+            (KeyField::Float(a), KeyField::Float(b)) => a.cmp(b),
+            (KeyField::Text(a), KeyField::Text(b)) => a.cmp(b),
+            (KeyField::Time(a), KeyField::Time(b)) => a.cmp(b),
+            (KeyField::Descending(a), KeyField::Descending(b)) => b.cmp(a),
             _ => self.rank().cmp(&other.rank()),
         }
     }
 }
 
-impl PartialOrd for Part {
-    fn partial_cmp(&self, other: &Part) -> Option<Ordering> {
+impl PartialOrd for KeyField {
+    fn partial_cmp(&self, other: &KeyField) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
@@ -123,11 +123,15 @@ pub fn sort_key(text: &str, collation: Collation) -> Vec<u8> {
         lower.collect::<String>().into_bytes()
     };
     match collation.order() {
-        Order::Bytes => text.as_bytes().to_vec(),
-        Order::NoCase => text.to_ascii_lowercase().into_bytes(),
-        Order::RTrim | Order::Points => text.trim_end_matches(' ').as_bytes().to_vec(),
-        Order::Unicode { padded: false, .. } => fold(text),
-        Order::General | Order::Unicode { .. } => fold(text.trim_end_matches(' ')),
+        CollationOrder::Bytes => text.as_bytes().to_vec(),
+        CollationOrder::NoCase => text.to_ascii_lowercase().into_bytes(),
+        CollationOrder::RTrim | CollationOrder::CodePoints => {
+            text.trim_end_matches(' ').as_bytes().to_vec()
+        }
+        CollationOrder::Unicode { padded: false, .. } => fold(text),
+        CollationOrder::General | CollationOrder::Unicode { .. } => {
+            fold(text.trim_end_matches(' '))
+        }
     }
 }
 
@@ -148,16 +152,16 @@ fn base_letter(c: char) -> char {
 
 /// The key of an index record: all fields that make it unique.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Key(pub Rc<[Part]>);
+pub struct Key(pub Rc<[KeyField]>);
 
 impl Key {
     /// Whether the key begins with these fields.
-    pub fn starts_with(&self, prefix: &[Part]) -> bool {
+    pub fn starts_with(&self, prefix: &[KeyField]) -> bool {
         self.0.len() >= prefix.len() && self.0[..prefix.len()] == *prefix
     }
 
     /// Compares the first fields of the key with `prefix`; equal if they agree.
-    pub fn cmp_prefix(&self, prefix: &[Part]) -> Ordering {
+    pub fn cmp_prefix(&self, prefix: &[KeyField]) -> Ordering {
         self.0[..prefix.len().min(self.0.len())].cmp(prefix)
     }
 }
@@ -182,12 +186,12 @@ impl Pos {
 mod tests {
     use super::*;
 
-    fn part(value: Value) -> Part {
-        Part::of(&value, Collation::Utf8mb40900AiCi)
+    fn part(value: Value) -> KeyField {
+        KeyField::from_value(&value, Collation::Utf8mb40900AiCi)
     }
 
     #[test]
-    fn keys_have_the_order_of_their_values() {
+    fn keys_sort_like_their_values() {
         let ordered = [
             Value::Null,
             Value::Int(-3),
@@ -201,8 +205,8 @@ mod tests {
         assert_eq!(part(Value::text("Ab")), part(Value::text("aB")));
         assert_ne!(part(Value::text("a")), part(Value::text("a ")));
         assert_eq!(
-            Part::of(&Value::text("a "), Collation::Utf8mb4GeneralCi),
-            Part::of(&Value::text("A"), Collation::Utf8mb4GeneralCi),
+            KeyField::from_value(&Value::text("a "), Collation::Utf8mb4GeneralCi),
+            KeyField::from_value(&Value::text("A"), Collation::Utf8mb4GeneralCi),
         );
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rowlock_model::Value;
 
-use super::key::{Key, Part};
+use super::key::{Key, KeyField};
 use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::catalog::{Index, Table};
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
@@ -16,7 +16,7 @@ pub struct IndexId(pub u32);
 
 /// An index as stored.
 #[derive(Clone, Debug, PartialEq)]
-pub struct IndexShape {
+pub struct IndexLayout {
     /// Its number.
     pub id: IndexId,
     /// Its name (`PRIMARY`, `GEN_CLUST_INDEX` for a hidden one).
@@ -43,20 +43,20 @@ pub struct IndexShape {
 /// A table as stored. Rows have one value a column, and the row number behind them if the clustered
 /// index is a hidden one.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Shape {
+pub struct TableLayout {
     /// The table.
     pub table: Arc<Table>,
     /// Its indexes; the first is the clustered one.
-    pub indexes: Vec<IndexShape>,
+    pub indexes: Vec<IndexLayout>,
     /// The clustered index is a hidden one over row numbers.
     pub hidden_key: bool,
     /// A hash of all that its definition says, its number left out.
-    pub definition: u64,
+    pub definition_hash: u64,
 }
 
 /// A hash of what tells the table from another of the same name: two sessions may each give a column
 /// another default.
-fn definition(table: &Table) -> u64 {
+fn definition_hash(table: &Table) -> u64 {
     let mut digest = Digest::new(0);
     let parts = (&table.columns, &table.indexes, &table.foreign_keys);
     // The expressions of defaults and checks have no hash of their own; tables are defined seldom.
@@ -64,21 +64,21 @@ fn definition(table: &Table) -> u64 {
     digest.finish()
 }
 
-impl Shape {
+impl TableLayout {
     /// How `table` is stored. `id` numbers indexes; those of `old` that are still the same keep theirs.
     /// `created` is the present commit number.
     pub fn new(
         table: &Arc<Table>,
-        old: Option<&Shape>,
+        old: Option<&TableLayout>,
         created: u64,
         mut id: impl FnMut() -> IndexId,
-    ) -> Shape {
-        let clustered = clustered(table);
-        let mut shape = Shape {
+    ) -> TableLayout {
+        let clustered = clustered_index_position(table);
+        let mut layout = TableLayout {
             table: Arc::clone(table),
             indexes: Vec::new(),
             hidden_key: clustered.is_none(),
-            definition: definition(table),
+            definition_hash: definition_hash(table),
         };
         let order = clustered
             .into_iter()
@@ -90,8 +90,8 @@ impl Shape {
                     .filter(|i| *i != clustered),
             );
         for declared in order {
-            let mut index = shape.index_shape(declared);
-            let same = |i: &&IndexShape| {
+            let mut index = layout.build_index_layout(declared);
+            let same = |i: &&IndexLayout| {
                 i.name == index.name
                     && i.columns == index.columns
                     && i.unique == index.unique
@@ -108,12 +108,12 @@ impl Shape {
                     index.created = created;
                 }
             }
-            shape.indexes.push(index);
+            layout.indexes.push(index);
         }
-        shape
+        layout
     }
 
-    fn index_shape(&self, declared: Option<usize>) -> IndexShape {
+    fn build_index_layout(&self, declared: Option<usize>) -> IndexLayout {
         let table = &self.table;
         let mut columns: Vec<usize> = match declared {
             None => vec![table.columns.len()],
@@ -141,7 +141,7 @@ impl Shape {
             let column = table.columns.get(*column);
             column.map_or(Collation::Binary, |c| c.collation)
         };
-        IndexShape {
+        IndexLayout {
             id: IndexId(0),
             name: declared.map_or("GEN_CLUST_INDEX".into(), |at| {
                 table.indexes[at].name.clone()
@@ -158,58 +158,60 @@ impl Shape {
     }
 
     /// The clustered index.
-    pub fn clustered(&self) -> &IndexShape {
+    pub fn clustered(&self) -> &IndexLayout {
         &self.indexes[0]
     }
 
     /// The secondary indexes.
-    pub fn secondary(&self) -> &[IndexShape] {
+    pub fn secondary(&self) -> &[IndexLayout] {
         &self.indexes[1..]
     }
 
     /// The stored index behind a declared one; `None` stands for the clustered index.
-    pub fn stored(&self, declared: Option<usize>) -> &IndexShape {
+    pub fn index_for(&self, declared: Option<usize>) -> &IndexLayout {
         let found = self.indexes.iter().find(|i| i.declared == declared);
         found.unwrap_or(&self.indexes[0])
     }
 
     /// The key of a row in an index.
-    pub fn key(&self, index: &IndexShape, row: &[Value]) -> Key {
+    pub fn key(&self, index: &IndexLayout, row: &[Value]) -> Key {
         let part = |(at, column): (usize, &usize)| {
-            let part = match self.enum_place(*column, &row[*column]) {
-                Some(place) => Part::Int(place),
-                None => index.ascending_part(at, &row[*column]),
+            let part = match self.enum_ordinal(*column, &row[*column]) {
+                Some(ordinal) => KeyField::Int(ordinal),
+                None => index.ascending_field(at, &row[*column]),
             };
-            part.directed(index.descending[at])
+            part.with_direction(index.descending[at])
         };
         Key(index.columns.iter().enumerate().map(part).collect())
     }
 
     /// The place of a text among the labels of an `ENUM` column, by which its index is ordered; 0 if it is
     /// none of them.
-    pub fn enum_place(&self, column: usize, value: &Value) -> Option<i64> {
+    pub fn enum_ordinal(&self, column: usize, value: &Value) -> Option<i64> {
         let DeclaredType::Enum(labels) = &self.table.columns.get(column)?.ty else {
             return None;
         };
         let text = value.as_str()?;
-        let place = labels.iter().position(|l| l.eq_ignore_ascii_case(text));
-        Some(place.map_or(0, |at| at as i64 + 1))
+        let ordinal = labels.iter().position(|l| l.eq_ignore_ascii_case(text));
+        Some(ordinal.map_or(0, |at| at as i64 + 1))
     }
 
     /// The values that an index record shows.
-    pub fn shown(&self, index: &IndexShape, row: &[Value]) -> Vec<Value> {
+    pub fn index_values(&self, index: &IndexLayout, row: &[Value]) -> Vec<Value> {
         let fields = index.columns.iter().zip(&index.prefixes);
-        fields.map(|(c, prefix)| cut(&row[*c], *prefix)).collect()
+        fields
+            .map(|(c, prefix)| truncate_to_prefix(&row[*c], *prefix))
+            .collect()
     }
 
     /// Whether `index` is the clustered one.
-    pub fn is_clustered(&self, index: &IndexShape) -> bool {
+    pub fn is_clustered(&self, index: &IndexLayout) -> bool {
         index.id == self.indexes[0].id
     }
 }
 
 /// As much of a value as an index has of it.
-fn cut(value: &Value, prefix: Option<u32>) -> Value {
+fn truncate_to_prefix(value: &Value, prefix: Option<u32>) -> Value {
     let Some(length) = prefix.map(|length| length as usize) else {
         return value.clone();
     };
@@ -223,14 +225,17 @@ fn cut(value: &Value, prefix: Option<u32>) -> Value {
     }
 }
 
-impl IndexShape {
+impl IndexLayout {
     /// A value as the field at this place of a key, as it would be in an ascending column.
-    pub fn ascending_part(&self, at: usize, value: &Value) -> Part {
-        Part::of(&cut(value, self.prefixes[at]), self.collations[at])
+    pub fn ascending_field(&self, at: usize, value: &Value) -> KeyField {
+        KeyField::from_value(
+            &truncate_to_prefix(value, self.prefixes[at]),
+            self.collations[at],
+        )
     }
 
     /// Whether the index has a column as a whole.
-    pub fn has_whole(&self, column: usize) -> bool {
+    pub fn has_full_column(&self, column: usize) -> bool {
         let mut fields = self.columns.iter().zip(&self.prefixes);
         fields.any(|(own, prefix)| *own == column && prefix.is_none())
     }
@@ -241,14 +246,14 @@ impl IndexShape {
     }
 
     /// The declared fields of a key.
-    pub fn declared_parts<'k>(&self, key: &'k Key) -> &'k [Part] {
+    pub fn declared_fields<'k>(&self, key: &'k Key) -> &'k [KeyField] {
         &key.0[..self.declared_columns]
     }
 }
 
 /// The declared index that is the clustered one: the primary key, or the first unique index without
 /// nullable columns (MySQL manual, "Clustered and Secondary Indexes").
-pub(crate) fn clustered(table: &Table) -> Option<usize> {
+pub(crate) fn clustered_index_position(table: &Table) -> Option<usize> {
     let never_null = |index: &Index| {
         let mut columns = index.keys.iter().map(|key| key.column());
         columns.all(|c| c.is_some_and(|c| table.columns[c].not_null.is_some()))

@@ -10,7 +10,7 @@ use super::key::Key as RecordKey;
 use super::layout::IndexId;
 use super::records::Records;
 use crate::lock::RecordLocks;
-use crate::lock::mdl::Metadata;
+use crate::lock::mdl::MdlTable;
 use crate::lock::user_lock::UserLocks;
 use crate::session::state::{SessionState, Settings};
 use crate::txn::trx::Trx;
@@ -18,7 +18,7 @@ use rowlock_engine::world::{self, Digest, World};
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// A record.
-pub(crate) type Place = (TableId, IndexId, RecordKey);
+pub(crate) type RecordRef = (TableId, IndexId, RecordKey);
 
 /// What belongs to the server as a whole.
 #[derive(Clone, Debug)]
@@ -26,10 +26,10 @@ pub struct Server {
     /// Its clock: microseconds since 1970.
     pub now_micros: i64,
     /// Records of which the present step has left something behind that a purge may take away.
-    pub history: Vec<Place>,
+    pub history: Vec<RecordRef>,
     /// Those that were looked at already: somebody still needs what is left behind. Both follow from
     /// the records.
-    pub garbage: Vec<Place>,
+    pub garbage: Vec<RecordRef>,
     /// What new sessions begin with, and what belongs to the server only.
     pub globals: Rc<Settings>,
     /// Where `RAND()` stands, if it has been given numbers.
@@ -52,11 +52,11 @@ pub enum Object {
     /// The record locks of an index.
     Locks(RecordLocks),
     /// Metadata locks.
-    Metadata(Metadata),
+    Metadata(MdlTable),
     /// The locks of `GET_LOCK`.
     UserLocks(UserLocks),
     /// The next automatic number of a table, and its next hidden row number.
-    Numbers(TableId, i64, i64),
+    AutoIncrement(TableId, i64, i64),
 }
 
 /// What names an object.
@@ -71,7 +71,7 @@ pub enum Key {
     /// An [`Object::Locks`].
     Locks(IndexId),
     /// An [`Object::Numbers`].
-    Numbers(TableId),
+    AutoIncrement(TableId),
 }
 
 /// Numbers that are handed out in order. They never enter the fingerprint.
@@ -90,7 +90,7 @@ pub struct Counters {
 }
 
 /// How many read views do not see commit number `number`.
-fn rank(world: &World<Object>, number: u64) -> u64 {
+fn unseen_view_count(world: &World<Object>, number: u64) -> u64 {
     let views = world.objects().filter_map(|(_, object)| match object {
         Object::Trx(trx) => trx.view,
         _ => None,
@@ -103,18 +103,18 @@ impl world::Object for Object {
     type Counters = Counters;
 
     #[inline]
-    fn number_of(key: &Key) -> Option<usize> {
+    fn dense_index(key: &Key) -> Option<usize> {
         /// Tables and indexes beyond this many are looked up by hash.
-        const MOST: u32 = 1 << 12;
-        const FROM: usize = 2 << 8;
+        const MAX_DENSE_ID: u32 = 1 << 12;
+        const FIRST_SLOT: usize = 2 << 8;
         let (id, kind) = match key {
             Key::Session(session) => return Some(2 * usize::from(session.0)),
             Key::Trx(session) => return Some(2 * usize::from(session.0) + 1),
             Key::Records(index) => (index.0, 0),
             Key::Locks(index) => (index.0, 1),
-            Key::Numbers(table) => (table.0, 2),
+            Key::AutoIncrement(table) => (table.0, 2),
         };
-        (id < MOST).then_some(FROM + 3 * id as usize + kind)
+        (id < MAX_DENSE_ID).then_some(FIRST_SLOT + 3 * id as usize + kind)
     }
 
     fn digest(&self, world: &World<Object>) -> Option<u128> {
@@ -128,7 +128,7 @@ impl world::Object for Object {
             }
             Object::Schema(schema) => {
                 digest = Digest::new(2);
-                schema.digest(|number| rank(world, number), &mut digest);
+                schema.digest(|number| unseen_view_count(world, number), &mut digest);
             }
             Object::Session(id, session) => {
                 digest = Digest::new(3);
@@ -137,11 +137,11 @@ impl world::Object for Object {
             }
             Object::Trx(trx) => {
                 digest = Digest::new(4);
-                trx.digest(|number| rank(world, number), &mut digest);
+                trx.digest(|number| unseen_view_count(world, number), &mut digest);
             }
             Object::Records(records) => {
                 digest = Digest::new(5);
-                records.digest(|number| rank(world, number), &mut digest);
+                records.digest(|number| unseen_view_count(world, number), &mut digest);
             }
             Object::Locks(locks) => {
                 digest = Digest::new(6);
@@ -155,7 +155,7 @@ impl world::Object for Object {
                 digest = Digest::new(8);
                 locks.digest(&mut digest);
             }
-            Object::Numbers(table, next, row) => {
+            Object::AutoIncrement(table, next, row) => {
                 digest = Digest::new(9);
                 digest.word(u64::from(table.0));
                 digest.word(*next as u64);
@@ -165,10 +165,10 @@ impl world::Object for Object {
         Some(digest.finish128())
     }
 
-    fn names_sessions(&self, _: &World<Object>) -> bool {
+    fn references_sessions(&self, _: &World<Object>) -> bool {
         match self {
-            Object::Server(_) | Object::Numbers(..) => false,
-            Object::Schema(schema) => schema.names_sessions(),
+            Object::Server(_) | Object::AutoIncrement(..) => false,
+            Object::Schema(schema) => schema.mentions_sessions(),
             Object::Records(records) => records.iter().any(|(_, r)| r.holder().is_some()),
             Object::Session(..)
             | Object::Trx(_)
@@ -188,9 +188,9 @@ pub(crate) mod name {
     use rowlock_engine::world::Digest;
 
     /// The kind is the last byte, for [`kind`].
-    fn of(kind: u64, what: impl Hash) -> u64 {
+    fn of(kind: u64, identity: impl Hash) -> u64 {
         let mut digest = Digest::new(kind);
-        what.hash(&mut digest);
+        identity.hash(&mut digest);
         digest.finish() & !0xff | kind
     }
 
@@ -205,9 +205,9 @@ pub(crate) mod name {
             _ if name == GARBAGE => "what a purge has left",
             _ if name == READY => "who is about to go on",
             _ if name == VIEWS => "the server's views",
-            _ if (COMMITS_OF..ROW_WAITS).contains(&name) => "the commits of a session",
-            _ if (ROW_WAITS..POPULATIONS).contains(&name) => "for which row a session waits",
-            _ if (POPULATIONS..0x400).contains(&name) => "how many rows a table has",
+            _ if (COMMITS..ROW_WAITS).contains(&name) => "the commits of a session",
+            _ if (ROW_WAITS..ROW_DISTRIBUTIONS).contains(&name) => "for which row a session waits",
+            _ if (ROW_DISTRIBUTIONS..0x400).contains(&name) => "how many rows a table has",
             11 => "a record",
             12 => "the committed state of a record",
             13 => "a gap",
@@ -241,14 +241,14 @@ pub(crate) mod name {
     /// What the server's views show, once somebody looks at them: written by every step.
     pub(crate) const VIEWS: u64 = 9;
 
-    const COMMITS_OF: u64 = 0x100;
+    const COMMITS: u64 = 0x100;
     const ROW_WAITS: u64 = 0x200;
-    const POPULATIONS: u64 = 0x300;
+    const ROW_DISTRIBUTIONS: u64 = 0x300;
 
     /// When a session commits changes: read by a read view that outlives its step. Commits of several
     /// sessions do not conflict with each other.
     pub(crate) fn commits(session: SessionId) -> u64 {
-        COMMITS_OF + u64::from(session.0)
+        COMMITS + u64::from(session.0)
     }
 
     /// For which row a session waits, if for any.
@@ -297,18 +297,18 @@ pub(crate) mod name {
     }
 
     /// The automatic numbers of a table.
-    pub(crate) fn numbers(table: TableId) -> u64 {
+    pub(crate) fn auto_increment(table: TableId) -> u64 {
         of(19, table)
     }
 
     /// How many rows lie where in the indexes of a table: what a way to them costs. Whoever adds a row changes
     /// it; that is no contention. Tables may share a name.
-    pub(crate) fn population(table: TableId) -> u64 {
-        POPULATIONS + u64::from(table.0) % 0x100
+    pub(crate) fn row_distribution(table: TableId) -> u64 {
+        ROW_DISTRIBUTIONS + u64::from(table.0) % 0x100
     }
 
     /// Where a session's transaction has record locks, in which order.
-    pub(crate) fn held(session: SessionId) -> u64 {
+    pub(crate) fn held_locks(session: SessionId) -> u64 {
         of(20, session)
     }
 }

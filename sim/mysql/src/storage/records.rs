@@ -50,8 +50,8 @@ impl Record {
     }
 
     /// The version that a read view of `session` at commit number `view` sees.
-    pub fn seen(&self, session: SessionId, view: u64) -> Option<&Version> {
-        self.versions().find(|v| v.writer.is_seen(session, view))
+    pub fn visible_version(&self, session: SessionId, view: u64) -> Option<&Version> {
+        self.versions().find(|v| v.writer.is_visible(session, view))
     }
 
     /// The newest committed version.
@@ -71,7 +71,7 @@ impl Record {
 
 impl Writer {
     /// Whether a read view of `session` at commit number `view` sees what this writer wrote.
-    pub fn is_seen(self, session: SessionId, view: u64) -> bool {
+    pub fn is_visible(self, session: SessionId, view: u64) -> bool {
         match self {
             Writer::Active(writer) => writer == session,
             Writer::Committed(number) => number <= view,

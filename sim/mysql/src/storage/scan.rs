@@ -12,42 +12,42 @@ use std::rc::Rc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Isolation, Row};
 
-use super::key::{Key, Part, Pos};
-use super::layout::{IndexId, IndexShape, Shape};
+use super::key::{Key, KeyField, Pos};
+use super::layout::{IndexId, IndexLayout, TableLayout};
 use super::records::Record;
 use super::store::Store;
-use crate::lock::pause::Passed;
-use crate::lock::{Granted, Mode, OnBusy, Refused, Span};
-use crate::optimizer::range::{Filter, KeyRange};
+use crate::lock::pause::PauseTaken;
+use crate::lock::{LockError, LockGrant, LockKind, LockWaitPolicy, Mode};
+use crate::optimizer::range::{KeyFilter, KeyRange};
 use rowlock_engine::world::Digest;
 
 /// Where a scan stands in its range.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum At {
+pub enum CursorPosition {
     /// Before its first record.
     Start,
     /// At a place that is to be looked at (again).
     On(Pos),
     /// Behind a place, in the direction of the scan.
-    Behind(Pos),
+    After(Pos),
     /// Behind its last record.
     End,
 }
 
 /// A lock that the last candidate brought, which READ COMMITTED may give back.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Taken {
+pub struct AcquiredLock {
     pub(crate) index: IndexId,
     pub(crate) pos: Pos,
     pub(crate) mode: Mode,
-    pub(crate) span: Span,
+    pub(crate) span: LockKind,
 }
 
 /// How a scan is to be done.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct ScanPlan {
     /// The table.
-    pub shape: Rc<Shape>,
+    pub layout: Rc<TableLayout>,
     /// The index, by its position in the shape.
     pub index: usize,
     /// The ranges, in the order in which they are read.
@@ -55,22 +55,22 @@ pub struct Plan {
     /// Backwards.
     pub reverse: bool,
     /// The order needs more than the columns of the index.
-    pub behind: bool,
+    pub sorts_by_clustered_key: bool,
     /// How records are locked; `None` is a consistent read.
     pub lock: Option<Mode>,
     /// If a record is busy.
-    pub busy: OnBusy,
+    pub wait_policy: LockWaitPolicy,
     /// How long to wait, if the statement says so (`WAIT n`).
     pub wait_seconds: Option<u32>,
     /// The row is looked up in the clustered index.
     pub lookup: bool,
     /// The server's conditions on the columns of a secondary index are tested before the row is looked
     /// up: the record past the end is locked, its row is not.
-    pub tests_index_first: bool,
+    pub pushes_down_conditions: bool,
     /// It is read as ranges even if they are equalities: for changes, and if there are several.
-    pub bounded: bool,
+    pub is_range_access: bool,
     /// Those conditions, beside the range.
-    pub filters: Vec<Filter>,
+    pub filters: Vec<KeyFilter>,
     /// A semi-consistent read: a locked record is shown as it was committed.
     pub semi_consistent: bool,
     /// The one row is read before the conditions are looked at: it stays locked.
@@ -81,21 +81,21 @@ pub struct Plan {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cursor {
     pub(crate) range: usize,
-    pub(crate) at: At,
+    pub(crate) at: CursorPosition,
     /// No record of the range was looked at yet.
     pub(crate) first: bool,
-    pub(crate) taken: Vec<Taken>,
+    pub(crate) acquired: Vec<AcquiredLock>,
     /// The end of the range was met exactly: nothing behind it can be in the range.
-    met_end: bool,
+    found_end_key: bool,
     /// The candidate shown last is to be locked, waiting if need be.
-    pub(crate) insist: bool,
+    pub(crate) must_lock: bool,
     /// Past which pause it was let, in row granularity.
-    pub(crate) passed: Passed,
+    pub(crate) pause_taken: PauseTaken,
 }
 
 /// A row that a scan found.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Found {
+pub struct ScannedRow {
     /// Its key in the clustered index.
     pub key: Key,
     /// Its values, hidden ones included.
@@ -108,22 +108,22 @@ pub struct Found {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScanStop {
     /// Somebody has something locked.
-    Refused(Refused),
+    Lock(LockError),
     /// Snapshot isolation: a record is newer than the read view.
-    Changed,
+    RecordChanged,
     /// It pauses before this place.
     Paused(String),
 }
 
-impl From<Refused> for ScanStop {
-    fn from(refused: Refused) -> ScanStop {
-        ScanStop::Refused(refused)
+impl From<LockError> for ScanStop {
+    fn from(lock_error: LockError) -> ScanStop {
+        ScanStop::Lock(lock_error)
     }
 }
 
 /// What became of one place.
-pub(crate) enum Step {
-    Row(Found),
+pub(crate) enum VisitOutcome {
+    Row(ScannedRow),
     Next,
     RangeEnds,
 }
@@ -132,19 +132,19 @@ impl Default for Cursor {
     fn default() -> Cursor {
         Cursor {
             range: 0,
-            at: At::Start,
+            at: CursorPosition::Start,
             first: true,
-            taken: Vec::new(),
-            met_end: false,
-            insist: false,
-            passed: Passed::Nothing,
+            acquired: Vec::new(),
+            found_end_key: false,
+            must_lock: false,
+            pause_taken: PauseTaken::Nothing,
         }
     }
 }
 
-impl Plan {
-    pub(crate) fn index_shape(&self) -> &IndexShape {
-        &self.shape.indexes[self.index]
+impl ScanPlan {
+    pub(crate) fn index_layout(&self) -> &IndexLayout {
+        &self.layout.indexes[self.index]
     }
 
     pub(crate) fn is_clustered(&self) -> bool {
@@ -153,22 +153,24 @@ impl Plan {
 
     /// Whether a range is read backwards. One that can have one record only is just looked up, and so are
     /// equalities on all columns among several ranges.
-    pub(crate) fn reverse_in(&self, range: &KeyRange) -> bool {
+    pub(crate) fn is_reverse(&self, range: &KeyRange) -> bool {
         let whole = match range {
-            KeyRange::Exact(parts) => parts.len() >= self.index_shape().declared_columns,
+            KeyRange::Exact(parts) => parts.len() >= self.index_layout().declared_columns,
             _ => false,
         };
-        self.reverse && !self.is_unique(range) && !(self.bounded && whole && !self.behind)
+        self.reverse
+            && !self.is_unique(range)
+            && !(self.is_range_access && whole && !self.sorts_by_clustered_key)
     }
 
     /// Whether the range can have one record only.
     fn is_unique(&self, range: &KeyRange) -> bool {
-        let index = self.index_shape();
+        let index = self.index_layout();
         match range {
             KeyRange::Exact(parts) => {
                 index.unique
                     && parts.len() >= index.declared_columns
-                    && (self.is_clustered() || !parts.iter().any(Part::is_null))
+                    && (self.is_clustered() || !parts.iter().any(KeyField::is_null))
             }
             _ => false,
         }
@@ -184,59 +186,64 @@ impl Store {
     pub fn scan_next(
         &mut self,
         session: SessionId,
-        plan: &Plan,
+        plan: &ScanPlan,
         cursor: &mut Cursor,
-    ) -> Result<Option<Found>, ScanStop> {
-        if cursor.passed != Passed::Row {
-            cursor.taken.clear();
+    ) -> Result<Option<ScannedRow>, ScanStop> {
+        if cursor.pause_taken != PauseTaken::Row {
+            cursor.acquired.clear();
         }
         loop {
             let Some(range) = plan.ranges.get(cursor.range) else {
                 return Ok(None);
             };
-            if cursor.at == At::End {
+            if cursor.at == CursorPosition::End {
                 cursor.range += 1;
-                cursor.at = At::Start;
+                cursor.at = CursorPosition::Start;
                 cursor.first = true;
-                cursor.met_end = false;
+                cursor.found_end_key = false;
                 continue;
             }
-            let pos = self.place(plan, range, cursor);
-            if plan.lock.is_some() && plan.reverse_in(range) && self.world.footprint.is_on() {
+            let pos = self.next_position(plan, range, cursor);
+            if plan.lock.is_some() && plan.is_reverse(range) && self.world.footprint.is_on() {
                 // It comes through the gap of the place behind, which an earlier step may have looked at.
-                let behind = self.place_behind(plan, pos.as_ref());
-                self.reads_newest(plan.index_shape().id, &behind);
+                let following = self.position_after(plan, pos.as_ref());
+                self.reads_newest(plan.index_layout().id, &following);
             }
             let Some(pos) = pos else {
                 self.lock_start_of_reverse(session, plan, range, cursor, None)?;
-                cursor.at = At::End;
+                cursor.at = CursorPosition::End;
                 continue;
             };
-            self.pause_before_place(session, plan, range, cursor, &pos)?;
+            self.pause_before_position(session, plan, range, cursor, &pos)?;
             self.lock_start_of_reverse(session, plan, range, cursor, Some(&pos))?;
-            cursor.at = At::On(pos.clone());
-            let insist = cursor.insist;
-            let step = self.look(session, plan, range, cursor, &pos)?;
+            cursor.at = CursorPosition::On(pos.clone());
+            let must_lock = cursor.must_lock;
+            let step = self.visit_position(session, plan, range, cursor, &pos)?;
             cursor.first = false;
-            cursor.insist = false;
-            cursor.passed = Passed::Nothing;
+            cursor.must_lock = false;
+            cursor.pause_taken = PauseTaken::Nothing;
             match step {
-                Step::Row(found) => {
-                    let alone = (plan.is_unique(range) || plan.constant) && !found.tentative;
-                    cursor.met_end = self.ends_here(session, plan, range, &pos);
-                    cursor.at = if alone { At::End } else { At::Behind(pos) };
+                VisitOutcome::Row(found) => {
+                    let is_single_row =
+                        (plan.is_unique(range) || plan.constant) && !found.tentative;
+                    cursor.found_end_key = self.is_range_end_key(session, plan, range, &pos);
+                    cursor.at = if is_single_row {
+                        CursorPosition::End
+                    } else {
+                        CursorPosition::After(pos)
+                    };
                     return Ok(Some(found));
                 }
-                Step::Next => {
-                    cursor.at = At::Behind(pos);
-                    if insist {
+                VisitOutcome::Next => {
+                    cursor.at = CursorPosition::After(pos);
+                    if must_lock {
                         // The candidate that was to be confirmed is gone.
                         return Ok(None);
                     }
                 }
-                Step::RangeEnds => {
-                    cursor.at = At::End;
-                    if insist {
+                VisitOutcome::RangeEnds => {
+                    cursor.at = CursorPosition::End;
+                    if must_lock {
                         return Ok(None);
                     }
                 }
@@ -251,22 +258,22 @@ impl Store {
     pub fn scan_confirm(
         &mut self,
         session: SessionId,
-        plan: &Plan,
+        plan: &ScanPlan,
         cursor: &mut Cursor,
-    ) -> Result<Option<Found>, ScanStop> {
-        if !cursor.insist {
-            cursor.insist = true;
-            if let At::Behind(pos) = &cursor.at {
-                cursor.at = At::On(pos.clone());
+    ) -> Result<Option<ScannedRow>, ScanStop> {
+        if !cursor.must_lock {
+            cursor.must_lock = true;
+            if let CursorPosition::After(pos) = &cursor.at {
+                cursor.at = CursorPosition::On(pos.clone());
             }
         }
-        let wanted = match &cursor.at {
-            At::On(pos) | At::Behind(pos) => Some(pos.clone()),
-            At::Start | At::End => None,
+        let candidate = match &cursor.at {
+            CursorPosition::On(pos) | CursorPosition::After(pos) => Some(pos.clone()),
+            CursorPosition::Start | CursorPosition::End => None,
         };
         let found = self.scan_next(session, plan, cursor)?;
         // The record may have gone while it was waited for: what comes then is looked at as a new one.
-        let same = |found: &Found| match &wanted {
+        let same = |found: &ScannedRow| match &candidate {
             Some(Pos::Record(key)) => *key == found.key,
             _ => false,
         };
@@ -274,7 +281,7 @@ impl Store {
             Some(found) if same(&found) => Ok(Some(found)),
             Some(found) => {
                 let pos = Pos::Record(found.key);
-                cursor.at = At::On(pos);
+                cursor.at = CursorPosition::On(pos);
                 Ok(None)
             }
             None => Ok(None),
@@ -282,16 +289,21 @@ impl Store {
     }
 
     /// The candidate did not pass: READ COMMITTED gives back what it brought.
-    pub fn scan_reject(&mut self, session: SessionId, plan: &Plan, cursor: &mut Cursor) {
+    pub fn scan_reject(&mut self, session: SessionId, plan: &ScanPlan, cursor: &mut Cursor) {
         if !plan.constant {
-            self.give_back(session, plan, cursor);
+            self.release_unmatched(session, plan, cursor);
         }
     }
 
-    pub(crate) fn give_back(&mut self, session: SessionId, plan: &Plan, cursor: &mut Cursor) {
-        let taken = std::mem::take(&mut cursor.taken);
+    pub(crate) fn release_unmatched(
+        &mut self,
+        session: SessionId,
+        plan: &ScanPlan,
+        cursor: &mut Cursor,
+    ) {
+        let taken = std::mem::take(&mut cursor.acquired);
         let releases = self.trx(session).level <= Isolation::ReadCommitted
-            && (plan.is_clustered() || self.flavour.releases_on_secondary_scans());
+            && (plan.is_clustered() || self.flavor.releases_on_secondary_scans());
         if releases {
             for lock in taken {
                 self.release_one(session, lock.index, &lock.pos, lock.mode, lock.span);
@@ -300,17 +312,23 @@ impl Store {
     }
 
     /// Whether the end of a range of the clustered index is met exactly.
-    fn ends_here(&self, session: SessionId, plan: &Plan, range: &KeyRange, pos: &Pos) -> bool {
+    fn is_range_end_key(
+        &self,
+        session: SessionId,
+        plan: &ScanPlan,
+        range: &KeyRange,
+        pos: &Pos,
+    ) -> bool {
         let Pos::Record(key) = pos else { return false };
         let exact = matches!(range.high(), Some((parts, true)) if parts == &key.0[..]);
-        exact && !plan.reverse_in(range) && self.range_end_is_gap(session, plan)
+        exact && !plan.is_reverse(range) && self.range_end_is_gap(session, plan)
     }
 
-    fn range_end_is_gap(&self, session: SessionId, plan: &Plan) -> bool {
+    fn range_end_is_gap(&self, session: SessionId, plan: &ScanPlan) -> bool {
         plan.lock.is_some()
             && plan.is_clustered()
             && self.locks_gaps(session)
-            && self.flavour.clustered_range_end_is_gap()
+            && self.flavor.clustered_range_end_is_gap()
     }
 
     fn locks_gaps(&self, session: SessionId) -> bool {
@@ -318,13 +336,13 @@ impl Store {
     }
 
     /// The place that is to be looked at next; `None` at the end of the range.
-    fn place(&self, plan: &Plan, range: &KeyRange, cursor: &Cursor) -> Option<Pos> {
-        let index = plan.index_shape();
+    fn next_position(&self, plan: &ScanPlan, range: &KeyRange, cursor: &Cursor) -> Option<Pos> {
+        let index = plan.index_layout();
         let records = self.records(index.id);
         let found = |found: Option<(&Key, &Record)>| found.map(|(key, _)| Pos::Record(key.clone()));
-        if !plan.reverse_in(range) {
+        if !plan.is_reverse(range) {
             let next = match &cursor.at {
-                At::Start => match range.low() {
+                CursorPosition::Start => match range.low() {
                     None => found(records.first(Bound::Unbounded)),
                     Some((parts, inclusive)) => {
                         let low = Key(parts.into());
@@ -333,15 +351,17 @@ impl Store {
                         found(first)
                     }
                 },
-                At::On(Pos::Record(key)) => found(records.first(Bound::Included(key))),
-                At::Behind(Pos::Record(key)) => found(records.first(Bound::Excluded(key))),
-                At::On(Pos::Supremum) => None,
-                At::Behind(Pos::Supremum) | At::End => return None,
+                CursorPosition::On(Pos::Record(key)) => found(records.first(Bound::Included(key))),
+                CursorPosition::After(Pos::Record(key)) => {
+                    found(records.first(Bound::Excluded(key)))
+                }
+                CursorPosition::On(Pos::Supremum) => None,
+                CursorPosition::After(Pos::Supremum) | CursorPosition::End => return None,
             };
             return Some(next.unwrap_or(Pos::Supremum));
         }
         match &cursor.at {
-            At::Start => match range.high() {
+            CursorPosition::Start => match range.high() {
                 // A scan that begins at the end locks the end.
                 None => Some(Pos::Supremum),
                 Some((parts, inclusive)) => {
@@ -356,17 +376,17 @@ impl Store {
                     found(last)
                 }
             },
-            At::On(Pos::Supremum) => Some(Pos::Supremum),
-            At::On(Pos::Record(key)) => found(records.last(Bound::Included(key))),
-            At::Behind(Pos::Record(key)) => found(records.last(Bound::Excluded(key))),
-            At::Behind(Pos::Supremum) => found(records.iter().next_back()),
-            At::End => None,
+            CursorPosition::On(Pos::Supremum) => Some(Pos::Supremum),
+            CursorPosition::On(Pos::Record(key)) => found(records.last(Bound::Included(key))),
+            CursorPosition::After(Pos::Record(key)) => found(records.last(Bound::Excluded(key))),
+            CursorPosition::After(Pos::Supremum) => found(records.iter().next_back()),
+            CursorPosition::End => None,
         }
     }
 
     /// The place from which a scan backwards comes to this one, or to its end.
-    fn place_behind(&self, plan: &Plan, pos: Option<&Pos>) -> Pos {
-        let records = self.records(plan.index_shape().id);
+    fn position_after(&self, plan: &ScanPlan, pos: Option<&Pos>) -> Pos {
+        let records = self.records(plan.index_layout().id);
         match pos {
             Some(Pos::Record(key)) => records.successor(key),
             Some(Pos::Supremum) => Pos::Supremum,
@@ -382,156 +402,180 @@ impl Store {
     fn lock_start_of_reverse(
         &mut self,
         session: SessionId,
-        plan: &Plan,
+        plan: &ScanPlan,
         range: &KeyRange,
         cursor: &Cursor,
         first: Option<&Pos>,
     ) -> Result<(), ScanStop> {
-        if !plan.reverse_in(range) || cursor.at != At::Start || range.high().is_none() {
+        if !plan.is_reverse(range) || cursor.at != CursorPosition::Start || range.high().is_none() {
             return Ok(());
         }
-        let index = plan.index_shape();
-        let behind = &self.place_behind(plan, first);
-        self.reads_newest(index.id, behind);
+        let index = plan.index_layout();
+        let following = &self.position_after(plan, first);
+        self.reads_newest(index.id, following);
         if let Some(mode) = plan.lock.filter(|_| self.locks_gaps(session)) {
-            let span = Span::Gap;
+            let kind = LockKind::Gap;
             self.lock_record(
                 session,
-                &plan.shape,
+                &plan.layout,
                 index,
-                behind,
+                following,
                 mode,
-                span,
-                OnBusy::Wait,
+                kind,
+                LockWaitPolicy::Wait,
             )?;
         }
         Ok(())
     }
 
     /// Looks at one place: locks it, and says what is there.
-    fn look(
+    fn visit_position(
         &mut self,
         session: SessionId,
-        plan: &Plan,
+        plan: &ScanPlan,
         range: &KeyRange,
         cursor: &mut Cursor,
         pos: &Pos,
-    ) -> Result<Step, ScanStop> {
+    ) -> Result<VisitOutcome, ScanStop> {
         let Some(mode) = plan.lock else {
-            return Ok(self.look_consistently(session, plan, range, pos));
+            return Ok(self.read_consistent(session, plan, range, pos));
         };
-        let (shape, index) = (&plan.shape, plan.index_shape());
+        let (layout, index) = (&plan.layout, plan.index_layout());
         self.reads_newest(index.id, pos);
         let gaps = self.locks_gaps(session);
         let Pos::Record(key) = pos else {
             if gaps {
                 self.lock_record(
                     session,
-                    shape,
+                    layout,
                     index,
                     pos,
                     mode,
-                    Span::NextKey,
-                    OnBusy::Wait,
+                    LockKind::NextKey,
+                    LockWaitPolicy::Wait,
                 )?;
             }
-            return Ok(if plan.reverse_in(range) {
-                Step::Next
+            return Ok(if plan.is_reverse(range) {
+                VisitOutcome::Next
             } else {
-                Step::RangeEnds
+                VisitOutcome::RangeEnds
             });
         };
         if let KeyRange::Exact(parts) = range
             && !key.starts_with(parts)
-            && !(plan.reverse_in(range) && plan.bounded)
+            && !(plan.is_reverse(range) && plan.is_range_access)
         {
             if gaps {
-                self.lock_record(session, shape, index, pos, mode, Span::Gap, OnBusy::Wait)?;
+                self.lock_record(
+                    session,
+                    layout,
+                    index,
+                    pos,
+                    mode,
+                    LockKind::Gap,
+                    LockWaitPolicy::Wait,
+                )?;
             }
-            return Ok(Step::RangeEnds);
+            return Ok(VisitOutcome::RangeEnds);
         }
-        let past = range.is_past(key, plan.reverse_in(range));
-        if past && !plan.reverse_in(range) && self.range_end_is_gap(session, plan) {
-            if !cursor.met_end {
-                self.lock_record(session, shape, index, pos, mode, Span::Gap, OnBusy::Wait)?;
+        let past = range.is_past(key, plan.is_reverse(range));
+        if past && !plan.is_reverse(range) && self.range_end_is_gap(session, plan) {
+            if !cursor.found_end_key {
+                self.lock_record(
+                    session,
+                    layout,
+                    index,
+                    pos,
+                    mode,
+                    LockKind::Gap,
+                    LockWaitPolicy::Wait,
+                )?;
             }
-            return Ok(Step::RangeEnds);
+            return Ok(VisitOutcome::RangeEnds);
         }
-        let span = self.span(session, plan, range, cursor.first, key);
-        let semi = plan.semi_consistent && !cursor.insist && !plan.is_unique(range);
-        let busy = if semi { OnBusy::Skip } else { plan.busy };
-        match self.lock_record(session, shape, index, pos, mode, span, busy) {
-            Ok(Granted::Held) => {}
-            Ok(Granted::New) => cursor.taken.push(Taken {
+        let kind = self.scan_lock_kind(session, plan, range, cursor.first, key);
+        let semi = plan.semi_consistent && !cursor.must_lock && !plan.is_unique(range);
+        let busy = if semi {
+            LockWaitPolicy::Skip
+        } else {
+            plan.wait_policy
+        };
+        match self.lock_record(session, layout, index, pos, mode, kind, busy) {
+            Ok(LockGrant::AlreadyHeld) => {}
+            Ok(LockGrant::New) => cursor.acquired.push(AcquiredLock {
                 index: index.id,
                 pos: pos.clone(),
                 mode,
-                span,
+                span: kind,
             }),
-            Err(Refused::Busy) if semi => return Ok(self.show_committed(plan, range, key)),
-            Err(Refused::Busy) if plan.busy == OnBusy::Skip => {
+            Err(LockError::Busy) if semi => return Ok(self.read_semi_consistent(plan, range, key)),
+            Err(LockError::Busy) if plan.wait_policy == LockWaitPolicy::Skip => {
                 self.trace_skipped(session, plan, index.id, key);
-                return Ok(Step::Next);
+                return Ok(VisitOutcome::Next);
             }
-            Err(refused) => return Err(refused.into()),
+            Err(lock_error) => return Err(lock_error.into()),
         }
         let record = self.records(index.id).get(key);
         if plan.is_clustered()
             && let Some(record) = record
             && self.is_changed_since_view(session, record)
         {
-            return Err(ScanStop::Changed);
+            return Err(ScanStop::RecordChanged);
         }
         let Some(record) = record.filter(|r| !r.newest.deleted) else {
-            self.give_back(session, plan, cursor);
-            let alone = plan.is_clustered() && plan.is_unique(range);
-            return Ok(if alone { Step::RangeEnds } else { Step::Next });
+            self.release_unmatched(session, plan, cursor);
+            let is_single_row = plan.is_clustered() && plan.is_unique(range);
+            return Ok(if is_single_row {
+                VisitOutcome::RangeEnds
+            } else {
+                VisitOutcome::Next
+            });
         };
-        let looks = plan.reverse_in(range) && self.flavour.looks_up_past_reverse();
-        if past && plan.tests_index_first && !plan.is_clustered() && !looks {
-            self.give_back(session, plan, cursor);
-            return Ok(Step::RangeEnds);
+        let looks_up_row = plan.is_reverse(range) && self.flavor.looks_up_past_reverse_range();
+        if past && plan.pushes_down_conditions && !plan.is_clustered() && !looks_up_row {
+            self.release_unmatched(session, plan, cursor);
+            return Ok(VisitOutcome::RangeEnds);
         }
-        let tested = plan.tests_index_first && !plan.is_clustered();
+        let tested = plan.pushes_down_conditions && !plan.is_clustered();
         if tested && !plan.filters.iter().all(|filter| filter.passes(key)) {
-            self.give_back(session, plan, cursor);
-            return Ok(Step::Next);
+            self.release_unmatched(session, plan, cursor);
+            return Ok(VisitOutcome::Next);
         }
         let found = if plan.is_clustered() {
-            Found {
+            ScannedRow {
                 key: key.clone(),
                 row: record.newest.row.clone(),
                 tentative: false,
             }
         } else {
             let record = record.clone();
-            match self.look_up(session, plan, cursor, &record, mode)? {
+            match self.look_up_row(session, plan, cursor, &record, mode)? {
                 Some(found) => found,
-                None => return Ok(Step::Next),
+                None => return Ok(VisitOutcome::Next),
             }
         };
         if past {
-            if !plan.reverse_in(range) {
-                self.give_back(session, plan, cursor);
+            if !plan.is_reverse(range) {
+                self.release_unmatched(session, plan, cursor);
             }
-            return Ok(Step::RangeEnds);
+            return Ok(VisitOutcome::RangeEnds);
         }
-        Ok(Step::Row(found))
+        Ok(VisitOutcome::Row(found))
     }
 
     /// What of a record is locked.
-    fn span(
+    fn scan_lock_kind(
         &self,
         session: SessionId,
-        plan: &Plan,
+        plan: &ScanPlan,
         range: &KeyRange,
         first: bool,
         key: &Key,
-    ) -> Span {
+    ) -> LockKind {
         if !self.locks_gaps(session) {
-            return Span::Record;
+            return LockKind::Record;
         }
-        let alone = plan.is_unique(range);
+        let is_single_row = plan.is_unique(range);
         if plan.is_clustered() {
             // The record that a range begins with exactly: nothing can be inserted before it that
             // would be in the range.
@@ -539,20 +583,20 @@ impl Store {
                 Some((parts, true)) => parts == &key.0[..],
                 _ => false,
             };
-            return if alone || (first && start && !plan.reverse_in(range)) {
-                Span::Record
+            return if is_single_row || (first && start && !plan.is_reverse(range)) {
+                LockKind::Record
             } else {
-                Span::NextKey
+                LockKind::NextKey
             };
         }
         let deleted = self
-            .records(plan.index_shape().id)
+            .records(plan.index_layout().id)
             .get(key)
             .is_some_and(|r| r.newest.deleted);
-        if alone && !deleted && self.flavour.unique_secondary_without_gap() {
-            Span::Record
+        if is_single_row && !deleted && self.flavor.unique_secondary_without_gap() {
+            LockKind::Record
         } else {
-            Span::NextKey
+            LockKind::NextKey
         }
     }
 }

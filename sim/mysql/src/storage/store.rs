@@ -7,17 +7,17 @@ use rowlock_model::{Isolation, Value};
 
 use super::catalog::Schema;
 use super::key::{Key as RecordKey, Pos};
-use super::layout::{IndexId, Shape};
+use super::layout::{IndexId, TableLayout};
 use super::object::{Key, Object, Server, name};
 use super::records::{Record, Records};
-use crate::flavor::Flavour;
-use crate::lock::mdl::Metadata;
+use crate::flavor::Flavor;
+use crate::lock::mdl::MdlTable;
 use crate::lock::user_lock::UserLocks;
 use crate::lock::{RecordLock, RecordLocks};
 use crate::session::state::{SessionState, Settings};
 use crate::txn::trx::Trx;
 use rowlock_engine::database::{Footprint, Mark};
-use rowlock_engine::server_ids::Draws;
+use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::world::{Renaming, Slot, World};
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
@@ -26,7 +26,7 @@ use rowlock_sql_mysql_sqlite::catalog::TableId;
 #[derive(Clone, Debug)]
 pub struct Store {
     /// Which server.
-    pub flavour: Flavour,
+    pub flavor: Flavor,
     /// The name of the one database.
     pub database: std::sync::Arc<str>,
     pub(crate) world: World<Object>,
@@ -39,19 +39,19 @@ pub struct Store {
     /// The present step has ended a reason to keep what a purge left; no part of the state.
     pub(crate) frees_garbage: bool,
     /// Somebody may look at the server's own views: every step changes what they show.
-    pub(crate) shows_views: bool,
-    pub(crate) draws: Draws,
+    pub(crate) views_observed: bool,
+    pub(crate) draws: RandomUsage,
 }
 
 /// The object in a slot is of another kind than its key says: our mistake.
 #[cold]
-fn mixed_up(object: &Object) -> ! {
+fn wrong_object_kind(object: &Object) -> ! {
     panic!("an object of another kind was expected: {object:?}")
 }
 
 impl Store {
     /// An empty server whose clock shows `now_micros`.
-    pub fn new(flavour: Flavour, database: &str, now_micros: i64) -> Store {
+    pub fn new(flavor: Flavor, database: &str, now_micros: i64) -> Store {
         let mut world = World::new();
         let server = world.create(
             None,
@@ -59,15 +59,15 @@ impl Store {
                 now_micros,
                 history: Vec::new(),
                 garbage: Vec::new(),
-                globals: Rc::new(Settings::new(flavour, Isolation::RepeatableRead)),
+                globals: Rc::new(Settings::new(flavor, Isolation::RepeatableRead)),
                 random: None,
             }),
         );
         let schema = world.create(None, Object::Schema(Schema::default()));
-        let metadata = world.create(None, Object::Metadata(Metadata::default()));
+        let metadata = world.create(None, Object::Metadata(MdlTable::default()));
         let user_locks = world.create(None, Object::UserLocks(UserLocks::default()));
         Store {
-            flavour,
+            flavor,
             database: database.into(),
             world,
             server,
@@ -76,13 +76,13 @@ impl Store {
             user_locks,
             pauses: false,
             frees_garbage: false,
-            shows_views: false,
-            draws: Draws::default(),
+            views_observed: false,
+            draws: RandomUsage::default(),
         }
     }
 
     /// Some program sees what sessions were told besides their answers: from now on it belongs to the state.
-    pub(crate) fn show_counts(&mut self) {
+    pub(crate) fn track_diagnostics(&mut self) {
         self.world.set_exact(self.server);
     }
 
@@ -122,7 +122,7 @@ impl Store {
     pub fn session(&self, id: SessionId) -> &SessionState {
         match self.world.read(self.slot(Key::Session(id))) {
             Object::Session(_, state) => state,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
@@ -131,7 +131,7 @@ impl Store {
         let slot = self.slot(Key::Session(id));
         match self.world.write(slot) {
             Object::Session(_, state) => state,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
@@ -139,7 +139,7 @@ impl Store {
     pub fn trx(&self, id: SessionId) -> &Trx {
         match self.world.read(self.slot(Key::Trx(id))) {
             Object::Trx(trx) => trx,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
@@ -148,7 +148,7 @@ impl Store {
         let slot = self.slot(Key::Trx(id));
         match self.world.write(slot) {
             Object::Trx(trx) => trx,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
@@ -164,9 +164,9 @@ impl Store {
     }
 
     /// The server as a session has it: `innodb_snapshot_isolation` is a setting of the session.
-    pub fn flavour_of(&self, session: SessionId) -> Flavour {
+    pub fn session_flavor(&self, session: SessionId) -> Flavor {
         let on = self.session(session).settings.snapshot_isolation;
-        self.flavour.with_snapshot_isolation(on)
+        self.flavor.with_snapshot_isolation(on)
     }
 
     // --- the server
@@ -209,14 +209,14 @@ impl Store {
     pub(crate) fn server(&self) -> &Server {
         match self.world.read(self.server) {
             Object::Server(server) => server,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
     pub(crate) fn server_mut(&mut self) -> &mut Server {
         match self.world.write(self.server) {
             Object::Server(server) => server,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
@@ -224,7 +224,7 @@ impl Store {
     pub fn schema(&self) -> &Schema {
         match self.world.read(self.schema) {
             Object::Schema(schema) => schema,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
@@ -234,7 +234,7 @@ impl Store {
         self.world.counters_mut().committed += 1;
         match self.world.write(self.schema) {
             Object::Schema(schema) => schema,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
@@ -247,38 +247,38 @@ impl Store {
     ///
     /// # Panics
     /// If there is no such table: statements hold metadata locks of what they use.
-    pub fn shape(&self, table: TableId) -> Rc<Shape> {
-        match self.schema().shape(table) {
-            Some(shape) => Rc::clone(shape),
+    pub fn layout(&self, table: TableId) -> Rc<TableLayout> {
+        match self.schema().layout(table) {
+            Some(layout) => Rc::clone(layout),
             None => panic!("{table:?} was dropped under a statement that uses it"),
         }
     }
 
-    pub(crate) fn metadata(&self) -> &Metadata {
+    pub(crate) fn metadata(&self) -> &MdlTable {
         match self.world.read(self.metadata) {
             Object::Metadata(metadata) => metadata,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
-    pub(crate) fn metadata_mut(&mut self) -> &mut Metadata {
+    pub(crate) fn metadata_mut(&mut self) -> &mut MdlTable {
         match self.world.write(self.metadata) {
             Object::Metadata(metadata) => metadata,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
     pub(crate) fn user_locks(&self) -> &UserLocks {
         match self.world.read(self.user_locks) {
             Object::UserLocks(locks) => locks,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
     pub(crate) fn user_locks_mut(&mut self) -> &mut UserLocks {
         match self.world.write(self.user_locks) {
             Object::UserLocks(locks) => locks,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
@@ -304,7 +304,7 @@ impl Store {
     pub fn records(&self, index: IndexId) -> &Records {
         match self.world.read(self.slot(Key::Records(index))) {
             Object::Records(records) => records,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
@@ -312,7 +312,7 @@ impl Store {
         let slot = self.slot(Key::Records(index));
         match self.world.write(slot) {
             Object::Records(records) => records,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
@@ -326,7 +326,7 @@ impl Store {
     }
 
     /// Says that the step saw the committed state of a place and what lies before it.
-    pub fn reads(&mut self, index: IndexId, pos: &Pos) {
+    pub fn reads_committed(&mut self, index: IndexId, pos: &Pos) {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::gap(index, pos));
             if let Pos::Record(key) = pos {
@@ -337,7 +337,7 @@ impl Store {
 
     /// Says that the step saw a place and what lies before it, uncommitted changes included.
     pub fn reads_newest(&mut self, index: IndexId, pos: &Pos) {
-        self.reads(index, pos);
+        self.reads_committed(index, pos);
         if self.world.footprint.is_on()
             && let Pos::Record(key) = pos
         {
@@ -363,7 +363,7 @@ impl Store {
         }
     }
 
-    fn structure_changes(&mut self, index: IndexId, key: &RecordKey) {
+    fn writes_structure(&mut self, index: IndexId, key: &RecordKey) {
         if self.world.footprint.is_on() {
             let successor = self.records(index).successor(key);
             let here = Pos::Record(key.clone());
@@ -374,29 +374,29 @@ impl Store {
     }
 
     /// Says that a table has another number of rows in some part of an index.
-    pub(crate) fn population_changes(&mut self, index: IndexId) {
+    pub(crate) fn writes_row_distribution(&mut self, index: IndexId) {
         if self.world.footprint.is_on() {
             let table = self.records(index).table;
-            self.world.footprint.write(name::population(table));
+            self.world.footprint.write(name::row_distribution(table));
         }
     }
 
     /// Puts a record in; locks on the gap are not looked after here.
     pub(crate) fn put_record(&mut self, index: IndexId, key: RecordKey, record: Record) {
-        self.structure_changes(index, &key);
-        self.population_changes(index);
+        self.writes_structure(index, &key);
+        self.writes_row_distribution(index);
         self.records_mut(index).insert(key, record);
     }
 
     /// Takes a record out; locks on it are not looked after here.
-    pub(crate) fn take_record(&mut self, index: IndexId, key: &RecordKey) {
-        self.structure_changes(index, key);
+    pub(crate) fn remove_record(&mut self, index: IndexId, key: &RecordKey) {
+        self.writes_structure(index, key);
         if self
             .records(index)
             .get(key)
             .is_some_and(|r| !r.newest.deleted)
         {
-            self.population_changes(index);
+            self.writes_row_distribution(index);
         }
         self.records_mut(index).remove(key);
     }
@@ -406,14 +406,14 @@ impl Store {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::locks(index, pos));
         }
-        self.record_locks(index).at(pos)
+        self.record_locks(index).queue(pos)
     }
 
     /// The record locks of an index.
     pub fn record_locks(&self, index: IndexId) -> &RecordLocks {
         match self.world.read(self.slot(Key::Locks(index))) {
             Object::Locks(locks) => locks,
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
@@ -425,23 +425,23 @@ impl Store {
         let slot = self.slot(Key::Locks(index));
         match self.world.write(slot) {
             Object::Locks(locks) => locks.queues.entry(pos.clone()).or_default(),
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
     /// Forgets a place without locks.
-    pub(crate) fn tidy_queue(&mut self, index: IndexId, pos: &Pos) {
-        if self.record_locks(index).at(pos).is_empty() {
+    pub(crate) fn remove_queue_if_empty(&mut self, index: IndexId, pos: &Pos) {
+        if self.record_locks(index).queue(pos).is_empty() {
             let slot = self.slot(Key::Locks(index));
             match self.world.write(slot) {
                 Object::Locks(locks) => locks.queues.remove(pos),
-                other => mixed_up(other),
+                other => wrong_object_kind(other),
             };
         }
     }
 
     /// The next value of `RAND()`, by the servers' generator.
-    pub(crate) fn draw_random(&mut self) -> f64 {
+    pub(crate) fn next_random(&mut self) -> f64 {
         const MOST: u64 = 0x3fff_ffff;
         self.world.footprint.write(name::GLOBALS);
         let (first, second) = self.server().random.unwrap_or_default();
@@ -452,7 +452,7 @@ impl Store {
     }
 
     /// Gives `@name` a value.
-    pub fn set_variable(&mut self, session: SessionId, name: &str, value: Value) {
+    pub fn set_user_variable(&mut self, session: SessionId, name: &str, value: Value) {
         let variables = &mut self.session_mut(session).variables;
         Rc::make_mut(variables).insert(name.to_lowercase().into(), value);
     }
@@ -460,46 +460,46 @@ impl Store {
     // --- numbers
 
     /// Makes the counters of a table.
-    pub fn create_numbers(&mut self, table: TableId, next: i64) {
-        let numbers = Object::Numbers(table, next, 1);
-        self.world.create(Some(Key::Numbers(table)), numbers);
+    pub fn create_table_counters(&mut self, table: TableId, next: i64) {
+        let numbers = Object::AutoIncrement(table, next, 1);
+        self.world.create(Some(Key::AutoIncrement(table)), numbers);
     }
 
     /// Takes the counters of a table away.
-    pub fn drop_numbers(&mut self, table: TableId) {
-        let slot = self.slot(Key::Numbers(table));
+    pub fn drop_table_counters(&mut self, table: TableId) {
+        let slot = self.slot(Key::AutoIncrement(table));
         self.world.remove(slot);
     }
 
     /// The next automatic number of a table.
-    pub fn next_number(&mut self, table: TableId) -> i64 {
-        self.world.footprint.read(name::numbers(table));
-        match self.world.read(self.slot(Key::Numbers(table))) {
-            Object::Numbers(_, next, _) => *next,
-            other => mixed_up(other),
+    pub fn next_auto_increment(&mut self, table: TableId) -> i64 {
+        self.world.footprint.read(name::auto_increment(table));
+        match self.world.read(self.slot(Key::AutoIncrement(table))) {
+            Object::AutoIncrement(_, next, _) => *next,
+            other => wrong_object_kind(other),
         }
     }
 
     /// Sets the next automatic number of a table.
-    pub fn set_next_number(&mut self, table: TableId, value: i64) {
-        self.world.footprint.write(name::numbers(table));
-        let slot = self.slot(Key::Numbers(table));
+    pub fn set_next_auto_increment(&mut self, table: TableId, value: i64) {
+        self.world.footprint.write(name::auto_increment(table));
+        let slot = self.slot(Key::AutoIncrement(table));
         match self.world.write(slot) {
-            Object::Numbers(_, next, _) => *next = value,
-            other => mixed_up(other),
+            Object::AutoIncrement(_, next, _) => *next = value,
+            other => wrong_object_kind(other),
         }
     }
 
     /// Draws a hidden row number.
-    pub fn draw_row_number(&mut self, table: TableId) -> i64 {
-        self.world.footprint.write(name::numbers(table));
-        let slot = self.slot(Key::Numbers(table));
+    pub fn allocate_row_id(&mut self, table: TableId) -> i64 {
+        self.world.footprint.write(name::auto_increment(table));
+        let slot = self.slot(Key::AutoIncrement(table));
         match self.world.write(slot) {
-            Object::Numbers(_, _, row) => {
+            Object::AutoIncrement(_, _, row) => {
                 *row += 1;
                 *row - 1
             }
-            other => mixed_up(other),
+            other => wrong_object_kind(other),
         }
     }
 
@@ -523,14 +523,14 @@ impl Store {
     /// See [`rowlock_engine::database::Database::begin_footprint`].
     pub fn begin_footprint(&mut self) {
         self.world.footprint.begin();
-        if self.shows_views {
+        if self.views_observed {
             self.world.footprint.write(name::VIEWS);
         }
     }
 
     /// See [`rowlock_engine::database::Database::end_footprint`].
     pub fn end_footprint(&mut self) {
-        self.world.footprint.off();
+        self.world.footprint.stop();
     }
 
     /// See [`rowlock_engine::database::Database::footprint`].

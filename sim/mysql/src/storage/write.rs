@@ -9,24 +9,24 @@ use std::ops::Bound;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, Value};
 
-use super::key::{Key, Part, Pos};
-use super::layout::{IndexShape, Shape};
+use super::key::{Key, KeyField, Pos};
+use super::layout::{IndexLayout, TableLayout};
 use super::records::{Record, Version, Writer};
 use super::store::Store;
-use crate::lock::{Mode, OnBusy, Refused, Span, TableMode};
+use crate::lock::{LockError, LockKind, LockWaitPolicy, Mode, TableMode};
 use crate::txn::trx::Undo;
-use rowlock_engine::trace::Trace;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 /// Why a row was not written.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Obstacle {
+pub enum WriteError {
     /// Somebody has something locked.
-    Refused(Refused),
+    Lock(LockError),
     /// A unique index has an equal row: the index's position in the shape, and the key of that row.
     Duplicate(usize, Key),
     /// Snapshot isolation: a record in the way is newer than the read view.
-    Changed,
+    RecordChanged,
     /// A foreign key refuses: its message and whether this row is the child.
     ForeignKey(ForeignKeyError),
 }
@@ -40,23 +40,23 @@ pub struct ForeignKeyError {
     pub constraint: String,
 }
 
-impl From<Refused> for Obstacle {
-    fn from(refused: Refused) -> Obstacle {
-        Obstacle::Refused(refused)
+impl From<LockError> for WriteError {
+    fn from(lock_error: LockError) -> WriteError {
+        WriteError::Lock(lock_error)
     }
 }
 
 /// How far writing a row has got.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Progress {
+pub struct WriteProgress {
     /// The transaction's changes when it began.
-    pub base: Option<usize>,
+    pub undo_start: Option<usize>,
     /// How many steps are done.
-    pub done: usize,
+    pub steps_done: usize,
     /// The row itself is changed already.
     pub written: bool,
     /// A row of another table that is being changed inside the present step.
-    pub child: Option<Box<Child>>,
+    pub child: Option<Box<CascadedWrite>>,
     /// It follows a change of its parent, which is not looked for.
     pub cascaded: bool,
     /// `REPLACE` is deleting the row that is in the way in this index.
@@ -65,7 +65,7 @@ pub struct Progress {
 
 /// A child row that is changed because its parent is.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Child {
+pub struct CascadedWrite {
     /// Its table.
     pub table: TableId,
     /// What it was.
@@ -73,38 +73,38 @@ pub struct Child {
     /// What it will be; `None` if it is deleted.
     pub new: Option<Row>,
     /// How far that has got.
-    pub progress: Progress,
+    pub progress: WriteProgress,
 }
 
 impl Store {
     /// Whether snapshot isolation forbids to touch a record.
     pub fn is_changed_since_view(&self, session: SessionId, record: &Record) -> bool {
         let trx = self.trx(session);
-        let checks = self.flavour_of(session).checks_snapshot();
+        let checks = self.session_flavor(session).checks_snapshot();
         let Some(view) = trx.view.filter(|_| checks) else {
             return false;
         };
-        !record.newest.writer.is_seen(session, view)
+        !record.newest.writer.is_visible(session, view)
     }
 
-    fn begin(&mut self, session: SessionId, progress: &mut Progress) {
-        if progress.base.is_none() {
-            progress.base = Some(self.trx(session).undo.len());
+    fn begin_write(&mut self, session: SessionId, progress: &mut WriteProgress) {
+        if progress.undo_start.is_none() {
+            progress.undo_start = Some(self.trx(session).undo.len());
         }
     }
 
     /// What a failed write did is undone; a wait keeps it.
-    fn settle(
+    fn finish_write(
         &mut self,
         session: SessionId,
-        progress: &Progress,
-        result: Result<(), Obstacle>,
-    ) -> Result<(), Obstacle> {
+        progress: &WriteProgress,
+        result: Result<(), WriteError>,
+    ) -> Result<(), WriteError> {
         let fails = matches!(
             result,
-            Err(Obstacle::Duplicate(..) | Obstacle::Changed | Obstacle::ForeignKey(_))
+            Err(WriteError::Duplicate(..) | WriteError::RecordChanged | WriteError::ForeignKey(_))
         );
-        if let Some(base) = progress.base.filter(|_| fails) {
+        if let Some(base) = progress.undo_start.filter(|_| fails) {
             self.rollback_to(session, base);
         }
         result
@@ -117,56 +117,56 @@ impl Store {
     pub fn insert_row(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         row: &Row,
         check: Mode,
-        progress: &mut Progress,
-    ) -> Result<(), Obstacle> {
-        self.begin(session, progress);
+        progress: &mut WriteProgress,
+    ) -> Result<(), WriteError> {
+        self.begin_write(session, progress);
         let mut result = Ok(());
-        if progress.done == 0 {
-            result = self.check_parents_first(session, shape, None, row);
+        if progress.steps_done == 0 {
+            result = self.check_parents_first(session, layout, None, row);
         }
         if result.is_ok() {
-            self.lock_table(session, shape.table.id, TableMode::IntentionExclusive);
+            self.lock_table(session, layout.table.id, TableMode::IntentionExclusive);
         }
-        while progress.done < shape.indexes.len() && result.is_ok() {
-            let at = progress.done;
-            result = self.check_parents_of(session, shape, at, row);
+        while progress.steps_done < layout.indexes.len() && result.is_ok() {
+            let at = progress.steps_done;
+            result = self.check_parents_for_index(session, layout, at, row);
             if result.is_ok() {
-                result = self.insert_step(session, shape, at, row, check);
+                result = self.insert_step(session, layout, at, row, check);
             }
             if result.is_ok() {
-                progress.done += 1;
+                progress.steps_done += 1;
             }
         }
-        self.settle(session, progress, result)
+        self.finish_write(session, progress, result)
     }
 
     fn insert_step(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         at: usize,
         row: &Row,
         check: Mode,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), WriteError> {
         if at == 0 {
-            self.insert_clustered(session, shape, row, check)
+            self.insert_clustered(session, layout, row, check)
         } else {
-            self.insert_entry(session, shape, at, row, check)
+            self.insert_entry(session, layout, at, row, check)
         }
     }
 
     fn insert_clustered(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         row: &Row,
         check: Mode,
-    ) -> Result<(), Obstacle> {
-        let index = shape.clustered();
-        let key = shape.key(index, row);
+    ) -> Result<(), WriteError> {
+        let index = layout.clustered();
+        let key = layout.key(index, row);
         let here = Pos::Record(key.clone());
         let version = Version {
             row: row.clone(),
@@ -177,33 +177,33 @@ impl Store {
         if self.record(index.id, &key).is_some() {
             self.lock_record(
                 session,
-                shape,
+                layout,
                 index,
                 &here,
                 check,
-                Span::Record,
-                OnBusy::Wait,
+                LockKind::Record,
+                LockWaitPolicy::Wait,
             )?;
             // Nothing waited, so it is still there.
             if let Some(record) = self.records(index.id).get(&key) {
                 if self.is_changed_since_view(session, record) {
-                    return Err(Obstacle::Changed);
+                    return Err(WriteError::RecordChanged);
                 }
                 if !record.newest.deleted {
-                    return Err(Obstacle::Duplicate(0, key));
+                    return Err(WriteError::Duplicate(0, key));
                 }
             }
-            self.lock_for_change(session, shape, index, &here)?;
-            self.push_version(session, shape, &key, version);
+            self.lock_for_change(session, layout, index, &here)?;
+            self.push_version(session, layout, &key, version);
             return Ok(());
         }
         let successor = self.records(index.id).successor(&key);
         self.reads_newest(index.id, &successor);
-        self.lock_gap_for_insert(session, shape, index, &successor)?;
+        self.lock_gap_for_insert(session, layout, index, &successor)?;
         self.world.trace.push(
             session,
-            Trace::Write {
-                table: shape.table.id.0,
+            TraceEvent::Write {
+                table: layout.table.id.0,
                 old: None,
                 new: Some(row.clone()),
             },
@@ -214,36 +214,42 @@ impl Store {
             row_key: None,
         };
         self.put_record(index.id, key.clone(), record);
-        self.split_gap(shape.table.id, index, &here, &successor);
+        self.split_gap(layout.table.id, index, &here, &successor);
         self.trx_mut(session).undo.push(Undo::Row {
-            table: shape.table.id,
+            table: layout.table.id,
             index: index.id,
             key,
         });
         Ok(())
     }
 
-    fn push_version(&mut self, session: SessionId, shape: &Shape, key: &Key, version: Version) {
-        let index = shape.clustered().id;
+    fn push_version(
+        &mut self,
+        session: SessionId,
+        layout: &TableLayout,
+        key: &Key,
+        version: Version,
+    ) {
+        let index = layout.clustered().id;
         let new = (!version.deleted).then(|| version.row.clone());
         let record = self.record_mut(index, key, false);
         let old = std::mem::replace(&mut record.newest, version);
-        let comes_or_goes = new.is_some() == old.deleted;
+        let changes_row_count = new.is_some() == old.deleted;
         let before = (!old.deleted).then(|| old.row.clone());
         record.older.insert(0, old);
-        if comes_or_goes {
-            self.population_changes(index);
+        if changes_row_count {
+            self.writes_row_distribution(index);
         }
         self.world.trace.push(
             session,
-            Trace::Write {
-                table: shape.table.id.0,
+            TraceEvent::Write {
+                table: layout.table.id.0,
                 old: before,
                 new,
             },
         );
         self.trx_mut(session).undo.push(Undo::Row {
-            table: shape.table.id,
+            table: layout.table.id,
             index,
             key: key.clone(),
         });
@@ -252,42 +258,42 @@ impl Store {
     fn insert_entry(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         at: usize,
         row: &Row,
         check: Mode,
-    ) -> Result<(), Obstacle> {
-        let index = &shape.indexes[at];
-        let key = shape.key(index, row);
-        let null = index.declared_parts(&key).iter().any(Part::is_null);
+    ) -> Result<(), WriteError> {
+        let index = &layout.indexes[at];
+        let key = layout.key(index, row);
+        let null = index.declared_fields(&key).iter().any(KeyField::is_null);
         if index.unique && !null {
-            self.check_unique(session, shape, at, &key, check)?;
+            self.check_unique(session, layout, at, &key, check)?;
         }
         let here = Pos::Record(key.clone());
         let record = Record {
             newest: Version {
-                row: shape.shown(index, row).into(),
+                row: layout.index_values(index, row).into(),
                 deleted: false,
                 writer: Writer::Active(session),
             },
             older: Vec::new(),
-            row_key: Some(shape.key(shape.clustered(), row)),
+            row_key: Some(layout.key(layout.clustered(), row)),
         };
         let before = self.record(index.id, &key).cloned();
         match before {
             Some(before) => {
-                self.lock_for_change(session, shape, index, &here)?;
-                self.population_changes(index.id);
+                self.lock_for_change(session, layout, index, &here)?;
+                self.writes_row_distribution(index.id);
                 *self.record_mut(index.id, &key, false) = record;
-                self.log_entry(session, shape, index, key, Some(before));
+                self.log_entry(session, layout, index, key, Some(before));
             }
             None => {
                 let successor = self.records(index.id).successor(&key);
                 self.reads_newest(index.id, &successor);
-                self.lock_gap_for_insert(session, shape, index, &successor)?;
+                self.lock_gap_for_insert(session, layout, index, &successor)?;
                 self.put_record(index.id, key.clone(), record);
-                self.split_gap(shape.table.id, index, &here, &successor);
-                self.log_entry(session, shape, index, key, None);
+                self.split_gap(layout.table.id, index, &here, &successor);
+                self.log_entry(session, layout, index, key, None);
             }
         }
         Ok(())
@@ -296,13 +302,13 @@ impl Store {
     fn log_entry(
         &mut self,
         session: SessionId,
-        shape: &Shape,
-        index: &IndexShape,
+        layout: &TableLayout,
+        index: &IndexLayout,
         key: Key,
         before: Option<Record>,
     ) {
         self.trx_mut(session).undo.push(Undo::Entry {
-            table: shape.table.id,
+            table: layout.table.id,
             index: index.id,
             key,
             before: before.map(Box::new),
@@ -315,31 +321,42 @@ impl Store {
     fn check_unique(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         at: usize,
         key: &Key,
         check: Mode,
-    ) -> Result<(), Obstacle> {
-        let index = &shape.indexes[at];
-        let wanted = index.declared_parts(key).to_vec();
-        let prefix = Key(wanted.clone().into());
+    ) -> Result<(), WriteError> {
+        let index = &layout.indexes[at];
+        let unique_fields = index.declared_fields(key).to_vec();
+        let prefix = Key(unique_fields.clone().into());
         let mut pos = match self.records(index.id).first(Bound::Included(&prefix)) {
             Some((found, _)) => Pos::Record(found.clone()),
             None => Pos::Supremum,
         };
         self.reads_newest(index.id, &pos);
-        let equal = |pos: &Pos| matches!(pos, Pos::Record(found) if found.starts_with(&wanted));
+        let equal =
+            |pos: &Pos| matches!(pos, Pos::Record(found) if found.starts_with(&unique_fields));
         if !equal(&pos) {
             return Ok(());
         }
         loop {
             // What is behind the equal records: a plain INSERT on MySQL locks the gap only.
-            let span = if !equal(&pos) && check == Mode::S && self.flavour.spares_next_key() {
-                Span::Gap
-            } else {
-                Span::NextKey
-            };
-            self.lock_record(session, shape, index, &pos, check, span, OnBusy::Wait)?;
+            let kind =
+                if !equal(&pos) && check == Mode::S && self.flavor.duplicate_check_locks_gap_only()
+                {
+                    LockKind::Gap
+                } else {
+                    LockKind::NextKey
+                };
+            self.lock_record(
+                session,
+                layout,
+                index,
+                &pos,
+                check,
+                kind,
+                LockWaitPolicy::Wait,
+            )?;
             let Pos::Record(found) = &pos else {
                 return Ok(());
             };
@@ -351,7 +368,7 @@ impl Store {
                 && !record.newest.deleted
             {
                 let row = record.row_key.clone();
-                return Err(Obstacle::Duplicate(
+                return Err(WriteError::Duplicate(
                     at,
                     row.unwrap_or_else(|| found.clone()),
                 ));
@@ -368,114 +385,118 @@ impl Store {
     pub fn update_row(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         old: &Row,
         new: &Row,
-        progress: &mut Progress,
-    ) -> Result<(), Obstacle> {
-        self.begin(session, progress);
+        progress: &mut WriteProgress,
+    ) -> Result<(), WriteError> {
+        self.begin_write(session, progress);
         let mut result = Ok(());
-        if progress.done == 0 && !progress.cascaded {
-            result = self.check_parents_first(session, shape, Some(old), new);
+        if progress.steps_done == 0 && !progress.cascaded {
+            result = self.check_parents_first(session, layout, Some(old), new);
         }
         // Two steps an index: the old record, the new one. The children come first, or between the two of the
         // index that they refer to.
-        let steps = 2 * shape.indexes.len() + 1;
-        let children = match self.flavour.checks_foreign_keys_first() {
+        let steps = 2 * layout.indexes.len() + 1;
+        let children = match self.flavor.checks_foreign_keys_first() {
             true => 0,
-            false => 2 * self.referenced_index(shape) + 1,
+            false => 2 * self.referenced_index(layout) + 1,
         };
-        while progress.done < steps && result.is_ok() {
-            let at = progress.done - usize::from(progress.done > children);
-            result = if progress.done == children {
-                self.check_children(session, shape, old, Some(new), None, progress)
+        while progress.steps_done < steps && result.is_ok() {
+            let at = progress.steps_done - usize::from(progress.steps_done > children);
+            result = if progress.steps_done == children {
+                self.check_children(session, layout, old, Some(new), None, progress)
             } else if at.is_multiple_of(2) {
-                self.leave_index(session, shape, at / 2, old, new)
+                self.update_old_record(session, layout, at / 2, old, new)
             } else {
                 // Who changes with its parent is not asked for it: that comes into being.
                 let checks = !progress.cascaded;
-                self.enter_index(session, shape, at / 2, (old, new), checks)
+                self.insert_new_record(session, layout, at / 2, (old, new), checks)
             };
             if result.is_ok() {
-                progress.written |= progress.done != children;
-                progress.done += 1;
+                progress.written |= progress.steps_done != children;
+                progress.steps_done += 1;
             }
         }
-        self.settle(session, progress, result)
+        self.finish_write(session, progress, result)
     }
 
-    fn leave_index(
+    fn update_old_record(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         at: usize,
         old: &Row,
         new: &Row,
-    ) -> Result<(), Obstacle> {
-        let index = &shape.indexes[at];
-        let key = shape.key(index, old);
-        let moves = key != shape.key(index, new);
+    ) -> Result<(), WriteError> {
+        let index = &layout.indexes[at];
+        let key = layout.key(index, old);
+        let key_changes = key != layout.key(index, new);
         if at > 0 {
-            if moves {
-                self.mark_entry(session, shape, index, &key)?;
+            if key_changes {
+                self.delete_mark_entry(session, layout, index, &key)?;
             }
             return Ok(());
         }
-        self.lock_for_change(session, shape, index, &Pos::Record(key.clone()))?;
+        self.lock_for_change(session, layout, index, &Pos::Record(key.clone()))?;
         let version = Version {
-            row: if moves { old.clone() } else { new.clone() },
-            deleted: moves,
+            row: if key_changes {
+                old.clone()
+            } else {
+                new.clone()
+            },
+            deleted: key_changes,
             writer: Writer::Active(session),
         };
-        self.push_version(session, shape, &key, version);
+        self.push_version(session, layout, &key, version);
         Ok(())
     }
 
-    fn enter_index(
+    fn insert_new_record(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         at: usize,
         (old, new): (&Row, &Row),
         checks_parents: bool,
-    ) -> Result<(), Obstacle> {
-        let index = &shape.indexes[at];
-        let key = shape.key(index, new);
-        if key != shape.key(index, old) {
+    ) -> Result<(), WriteError> {
+        let index = &layout.indexes[at];
+        let key = layout.key(index, new);
+        if key != layout.key(index, old) {
             if checks_parents {
-                self.check_parents_of(session, shape, at, new)?;
+                self.check_parents_for_index(session, layout, at, new)?;
             }
             // `REPLACE` and `ON DUPLICATE KEY UPDATE` check for duplicates exclusively.
-            let duplicates = self.trx(session).duplicates;
+            let duplicates = self.trx(session).handles_duplicates;
             let check = if duplicates { Mode::X } else { Mode::S };
-            return self.insert_step(session, shape, at, new, check);
+            return self.insert_step(session, layout, at, new, check);
         }
         // Equal keys may still look different (`a` and `A`).
-        if at > 0 && shape.shown(index, old) != shape.shown(index, new) {
-            self.lock_for_change(session, shape, index, &Pos::Record(key.clone()))?;
+        if at > 0 && layout.index_values(index, old) != layout.index_values(index, new) {
+            self.lock_for_change(session, layout, index, &Pos::Record(key.clone()))?;
             let record = self.record_mut(index.id, &key, false);
             let before = record.clone();
-            record.newest.row = shape.shown(index, new).into();
+            record.newest.row = layout.index_values(index, new).into();
             record.newest.writer = Writer::Active(session);
-            self.log_entry(session, shape, index, key, Some(before));
+            self.log_entry(session, layout, index, key, Some(before));
         }
         Ok(())
     }
 
-    fn mark_entry(
+    fn delete_mark_entry(
         &mut self,
         session: SessionId,
-        shape: &Shape,
-        index: &IndexShape,
+        layout: &TableLayout,
+        index: &IndexLayout,
         key: &Key,
-    ) -> Result<(), Obstacle> {
-        self.lock_for_change(session, shape, index, &Pos::Record(key.clone()))?;
-        self.population_changes(index.id);
+    ) -> Result<(), WriteError> {
+        self.lock_for_change(session, layout, index, &Pos::Record(key.clone()))?;
+        self.writes_row_distribution(index.id);
         let record = self.record_mut(index.id, key, false);
         let before = record.clone();
         record.newest.deleted = true;
         record.newest.writer = Writer::Active(session);
-        self.log_entry(session, shape, index, key.clone(), Some(before));
+        self.log_entry(session, layout, index, key.clone(), Some(before));
         Ok(())
     }
 
@@ -487,61 +508,66 @@ impl Store {
     pub fn delete_row(
         &mut self,
         session: SessionId,
-        shape: &Shape,
+        layout: &TableLayout,
         old: &Row,
         by: Option<&Row>,
-        progress: &mut Progress,
-    ) -> Result<(), Obstacle> {
-        self.begin(session, progress);
+        progress: &mut WriteProgress,
+    ) -> Result<(), WriteError> {
+        self.begin_write(session, progress);
         let mut result = Ok(());
-        let steps = shape.indexes.len() + 1;
-        while progress.done < steps && result.is_ok() {
+        let steps = layout.indexes.len() + 1;
+        while progress.steps_done < steps && result.is_ok() {
             // The children come before the row, or between it and its secondary records.
-            let first = self.flavour.checks_foreign_keys_first();
+            let first = self.flavor.checks_foreign_keys_first();
             let children = usize::from(!first);
-            result = match progress.done {
+            result = match progress.steps_done {
                 at if at == children => {
-                    self.check_children(session, shape, old, None, by, progress)
+                    self.check_children(session, layout, old, None, by, progress)
                 }
-                0 | 1 => self.mark_row(session, shape, old),
+                0 | 1 => self.delete_mark_row(session, layout, old),
                 at => {
-                    let index = &shape.indexes[at - 1];
-                    let key = shape.key(index, old);
-                    self.mark_entry(session, shape, index, &key)
+                    let index = &layout.indexes[at - 1];
+                    let key = layout.key(index, old);
+                    self.delete_mark_entry(session, layout, index, &key)
                 }
             };
             if result.is_ok() {
-                progress.done += 1;
+                progress.steps_done += 1;
             }
         }
-        self.settle(session, progress, result)
+        self.finish_write(session, progress, result)
     }
 
-    fn mark_row(&mut self, session: SessionId, shape: &Shape, old: &Row) -> Result<(), Obstacle> {
-        let index = shape.clustered();
-        let key = shape.key(index, old);
-        self.lock_for_change(session, shape, index, &Pos::Record(key.clone()))?;
+    fn delete_mark_row(
+        &mut self,
+        session: SessionId,
+        layout: &TableLayout,
+        old: &Row,
+    ) -> Result<(), WriteError> {
+        let index = layout.clustered();
+        let key = layout.key(index, old);
+        self.lock_for_change(session, layout, index, &Pos::Record(key.clone()))?;
         let version = Version {
             row: old.clone(),
             deleted: true,
             writer: Writer::Active(session),
         };
-        self.push_version(session, shape, &key, version);
+        self.push_version(session, layout, &key, version);
         Ok(())
     }
 
     /// The newest version of a row that is not deleted.
-    pub fn newest_row(&mut self, shape: &Shape, key: &Key) -> Option<Row> {
-        let record = self.record(shape.clustered().id, key)?;
+    pub fn newest_row(&mut self, layout: &TableLayout, key: &Key) -> Option<Row> {
+        let record = self.record(layout.clustered().id, key)?;
         (!record.newest.deleted).then(|| record.newest.row.clone())
     }
 
     /// The text of a key in the message of a duplicate: its declared fields, joined by `-`.
-    pub fn key_text(&self, shape: &Shape, at: usize, row: &[Value]) -> String {
-        let index = &shape.indexes[at];
-        let shown = shape.shown(index, row);
+    pub fn key_text(&self, layout: &TableLayout, at: usize, row: &[Value]) -> String {
+        let index = &layout.indexes[at];
+        let shown = layout.index_values(index, row);
         let fields = shown[..index.declared_columns].iter();
-        let fields: Vec<String> = fields.map(crate::errors::shown).collect();
+        let fields: Vec<String> = fields.map(crate::errors::display_value).collect();
         fields.join("-")
     }
 }

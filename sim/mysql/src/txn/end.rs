@@ -5,11 +5,11 @@ use rowlock_model::schedule::SessionId;
 
 use super::trx::Undo;
 use crate::storage::key::{Key, Pos};
-use crate::storage::layout::{IndexId, IndexShape, Shape};
-use crate::storage::object::{Place, name};
+use crate::storage::layout::{IndexId, IndexLayout, TableLayout};
+use crate::storage::object::{RecordRef, name};
 use crate::storage::records::{Version, Writer};
 use crate::storage::store::Store;
-use rowlock_engine::trace::Trace;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 impl Store {
@@ -65,7 +65,7 @@ impl Store {
     pub fn commit(&mut self, session: SessionId) {
         let undo = std::mem::take(&mut self.trx_mut(session).undo);
         if undo.is_empty() {
-            self.world.trace.push(session, Trace::Committed(None));
+            self.world.trace.push(session, TraceEvent::Committed(None));
         } else {
             self.world.footprint.write(name::commits(session));
             let counters = self.world.counters_mut();
@@ -74,24 +74,24 @@ impl Store {
             let number = counters.commit;
             self.world
                 .trace
-                .push(session, Trace::Committed(Some(number)));
+                .push(session, TraceEvent::Committed(Some(number)));
             for change in &undo {
-                self.stamp(session, change, number);
+                self.mark_committed(session, change, number);
             }
-            let places = undo.iter().map(|change| {
-                let (table, index, key) = change.place();
+            let record_refs = undo.iter().map(|change| {
+                let (table, index, key) = change.record_ref();
                 (table, index, key.clone())
             });
-            let places: Vec<_> = places.collect();
-            self.server_mut().history.extend(places);
+            let record_refs: Vec<_> = record_refs.collect();
+            self.server_mut().history.extend(record_refs);
         }
-        self.finish(session);
+        self.finish_transaction(session);
     }
 
     /// A record that the transaction wrote has a committed newest version from now on. Versions in
     /// between were seen by nobody who looks at committed ones.
-    fn stamp(&mut self, session: SessionId, change: &Undo, number: u64) {
-        let (_, index, key) = change.place();
+    fn mark_committed(&mut self, session: SessionId, change: &Undo, number: u64) {
+        let (_, index, key) = change.record_ref();
         if self.records(index).get(key).and_then(|r| r.holder()) != Some(session) {
             return;
         }
@@ -102,22 +102,22 @@ impl Store {
 
     /// Undoes everything and gives all locks back.
     pub fn rollback(&mut self, session: SessionId) {
-        self.world.trace.push(session, Trace::RolledBack);
-        self.leave(session);
+        self.world.trace.push(session, TraceEvent::RolledBack);
+        self.rollback_engine(session);
     }
 
     /// The same within InnoDB alone: the transaction of the session may go on.
-    pub fn leave(&mut self, session: SessionId) {
+    pub fn rollback_engine(&mut self, session: SessionId) {
         self.undo_changes(session, 0, false);
-        self.finish(session);
+        self.finish_transaction(session);
     }
 
-    fn finish(&mut self, session: SessionId) {
+    fn finish_transaction(&mut self, session: SessionId) {
         self.release_locks(session);
         self.close_view(session);
         let trx = self.trx_mut(session);
         trx.joined = false;
-        trx.duplicates = false;
+        trx.handles_duplicates = false;
     }
 
     /// Undoes what the transaction did after its first `keep` changes; locks stay.
@@ -137,7 +137,7 @@ impl Store {
                     key,
                     before: Some(before),
                 }) => {
-                    self.population_changes(index);
+                    self.writes_row_distribution(index);
                     *self.record_mut(index, &key, false) = *before;
                     self.server_mut().history.push((table, index, key));
                 }
@@ -157,7 +157,7 @@ impl Store {
         key: &Key,
         partial: bool,
     ) {
-        if self.world.trace.wants_rows() {
+        if self.world.trace.traces_rows() {
             self.trace_undone(session, table, index, key);
         }
         if self
@@ -172,7 +172,7 @@ impl Store {
         let undone = record.newest.deleted;
         record.newest = record.older.remove(0);
         if record.newest.deleted != undone {
-            self.population_changes(index);
+            self.writes_row_distribution(index);
         }
         self.server_mut().history.push((table, index, key.clone()));
     }
@@ -185,34 +185,34 @@ impl Store {
         key: &Key,
         partial: bool,
     ) {
-        let shape = self.shape(table);
-        let Some(index) = shape.indexes.iter().find(|i| i.id == index) else {
+        let layout = self.layout(table);
+        let Some(index) = layout.indexes.iter().find(|i| i.id == index) else {
             return;
         };
         let level = self.trx(session).level;
-        if partial && self.flavour.partial_rollback_leaves_gaps(level) {
+        if partial && self.flavor.partial_rollback_leaves_gaps(level) {
             self.hold_explicitly(session, table, index, &Pos::Record(key.clone()));
         }
         let keeps = partial
             && self
-                .flavour
+                .flavor
                 .partial_rollback_leaves_gaps(Isolation::RepeatableRead);
-        self.take_out(&shape, index, key, keeps.then_some(session));
+        self.remove_from_index(&layout, index, key, keeps.then_some(session));
     }
 
     /// Takes a record out of its index; what was locked of it is locked of the gap from now on. `undone` is
     /// the transaction that undoes its insert and keeps its lock at every level.
-    fn take_out(
+    fn remove_from_index(
         &mut self,
-        shape: &Shape,
-        index: &IndexShape,
+        layout: &TableLayout,
+        index: &IndexLayout,
         key: &Key,
         undone: Option<SessionId>,
     ) {
         let successor = self.records(index.id).successor(key);
         let pos = Pos::Record(key.clone());
-        self.merge_gap(shape.table.id, index, &pos, &successor, undone);
-        self.take_record(index.id, key);
+        self.merge_gap(layout.table.id, index, &pos, &successor, undone);
+        self.remove_record(index.id, key);
     }
 
     /// Takes records away that nobody can see and nobody waits for, and versions that nobody can
@@ -233,50 +233,50 @@ impl Store {
         self.world.footprint.read(name::READY);
         let busy = busy(self);
         let server = self.server_mut();
-        let mut places = std::mem::take(&mut server.history);
+        let mut record_refs = std::mem::take(&mut server.history);
         if frees {
-            places.append(&mut server.garbage);
+            record_refs.append(&mut server.garbage);
         }
-        places.sort();
-        places.dedup();
+        record_refs.sort();
+        record_refs.dedup();
         if busy {
             // The list must follow from the records, whenever they were written.
-            places.retain(|place| self.has_leftovers(place));
+            record_refs.retain(|record_ref| self.has_garbage(record_ref));
         } else {
             let oldest = self.sessions().filter_map(|s| self.trx(s).view).min();
-            places.retain(|place| !self.purge_place(place, oldest));
+            record_refs.retain(|record_ref| !self.purge_record(record_ref, oldest));
         }
-        if !places.is_empty() {
+        if !record_refs.is_empty() {
             self.world.footprint.write(name::GARBAGE);
-            self.server_mut().garbage.append(&mut places);
+            self.server_mut().garbage.append(&mut record_refs);
         }
     }
 
     /// Whether there is something of a record that a purge may take away some day.
-    fn has_leftovers(&mut self, (table, index, key): &Place) -> bool {
-        let shape = self.schema().shape(*table);
-        shape.is_some_and(|shape| shape.indexes.iter().any(|i| i.id == *index))
+    fn has_garbage(&mut self, (table, index, key): &RecordRef) -> bool {
+        let layout = self.schema().layout(*table);
+        layout.is_some_and(|layout| layout.indexes.iter().any(|i| i.id == *index))
             && self
                 .record(*index, key)
                 .is_some_and(|r| r.newest.deleted || !r.older.is_empty())
     }
 
     /// Whether nothing is left behind of a record, or its writer will see to it.
-    fn purge_place(&mut self, (table, index, key): &Place, oldest: Option<u64>) -> bool {
-        let Some(shape) = self.schema().shape(*table).cloned() else {
+    fn purge_record(&mut self, (table, index, key): &RecordRef, oldest: Option<u64>) -> bool {
+        let Some(layout) = self.schema().layout(*table).cloned() else {
             return true;
         };
-        let Some(index) = shape.indexes.iter().find(|i| i.id == *index) else {
+        let Some(index) = layout.indexes.iter().find(|i| i.id == *index) else {
             return true;
         };
-        match shape.is_clustered(index) {
-            true => self.purge_row(&shape, index, key, oldest),
-            false => self.purge_entry(&shape, index, key),
+        match layout.is_clustered(index) {
+            true => self.purge_row(&layout, index, key, oldest),
+            false => self.purge_entry(&layout, index, key),
         }
     }
 
     /// Whether nobody waits for a lock on a record.
-    fn is_quiet(&mut self, index: IndexId, key: &Key) -> bool {
+    fn has_no_waiters(&mut self, index: IndexId, key: &Key) -> bool {
         let locks = self.locks(index, &Pos::Record(key.clone()));
         if locks.iter().any(|l| l.waiting) {
             return false;
@@ -291,8 +291,8 @@ impl Store {
 
     fn purge_row(
         &mut self,
-        shape: &Shape,
-        index: &IndexShape,
+        layout: &TableLayout,
+        index: &IndexLayout,
         key: &Key,
         oldest: Option<u64>,
     ) -> bool {
@@ -306,24 +306,25 @@ impl Store {
         // The first version that everybody sees hides all behind it.
         let kept = record.versions().position(old);
         let surplus = kept.is_some_and(|kept| kept < record.older.len());
-        let ghost = kept == Some(0) && record.newest.deleted;
+        let is_purgeable = kept == Some(0) && record.newest.deleted;
         let committed = |v: &Version| matches!(v.writer, Writer::Committed(_));
         // What is not committed does not count: its writer brings the record here again.
-        let mut settled = record.versions().filter(|v| committed(v));
-        let clean = settled.next().is_none_or(|v| !v.deleted) && settled.next().is_none();
-        drop(settled);
+        let mut committed_versions = record.versions().filter(|v| committed(v));
+        let clean = committed_versions.next().is_none_or(|v| !v.deleted)
+            && committed_versions.next().is_none();
+        drop(committed_versions);
         let current = kept.is_some() && kept == record.versions().position(committed);
         if let Some(kept) = kept.filter(|_| surplus) {
             self.record_mut(index.id, key, false).older.truncate(kept);
         }
-        if ghost && self.is_quiet(index.id, key) {
-            self.take_out(shape, index, key, None);
+        if is_purgeable && self.has_no_waiters(index.id, key) {
+            self.remove_from_index(layout, index, key, None);
             return true;
         }
-        clean || (current && !ghost)
+        clean || (current && !is_purgeable)
     }
 
-    fn purge_entry(&mut self, shape: &Shape, index: &IndexShape, key: &Key) -> bool {
+    fn purge_entry(&mut self, layout: &TableLayout, index: &IndexLayout, key: &Key) -> bool {
         let Some(record) = self.records(index.id).get(key) else {
             return true;
         };
@@ -334,15 +335,15 @@ impl Store {
             return true;
         }
         let row_key = record.row_key.clone();
-        let row = row_key.and_then(|row| self.records(shape.clustered().id).get(&row));
+        let row = row_key.and_then(|row| self.records(layout.clustered().id).get(&row));
         let needed = row.is_some_and(|row| {
             let mut versions = row.versions().filter(|v| !v.deleted);
-            versions.any(|v| shape.key(index, &v.row) == *key)
+            versions.any(|v| layout.key(index, &v.row) == *key)
         });
-        if needed || !self.is_quiet(index.id, key) {
+        if needed || !self.has_no_waiters(index.id, key) {
             return false;
         }
-        self.take_out(shape, index, key, None);
+        self.remove_from_index(layout, index, key, None);
         true
     }
 }

@@ -40,7 +40,7 @@ pub enum Undo {
 
 impl Undo {
     /// Which record it is about.
-    pub fn place(&self) -> (TableId, IndexId, &Key) {
+    pub fn record_ref(&self) -> (TableId, IndexId, &Key) {
         match self {
             Undo::Row { table, index, key } => (*table, *index, key),
             Undo::Entry {
@@ -72,9 +72,9 @@ pub struct Trx {
     /// For which row it waits.
     pub wait: Option<RowWait>,
     /// The statement that runs replaces or updates duplicates (`REPLACE`, `ON DUPLICATE KEY UPDATE`).
-    pub duplicates: bool,
+    pub handles_duplicates: bool,
     /// It was chosen to die of a deadlock while it waited, and is rolled back already.
-    pub doomed: bool,
+    pub is_deadlock_victim: bool,
 }
 
 impl Trx {
@@ -90,8 +90,8 @@ impl Trx {
             locks: Vec::new(),
             tables: Vec::new(),
             wait: None,
-            duplicates: false,
-            doomed: false,
+            handles_duplicates: false,
+            is_deadlock_victim: false,
         }
     }
 
@@ -108,7 +108,7 @@ impl Trx {
         self.level.hash(digest);
         self.view.map(rank).hash(digest);
         for undo in &self.undo {
-            undo.place().hash(digest);
+            undo.record_ref().hash(digest);
             if let Undo::Entry { before, .. } = undo {
                 before
                     .as_ref()
@@ -121,7 +121,7 @@ impl Trx {
         self.locks.hash(digest);
         self.tables.hash(digest);
         self.wait.hash(digest);
-        self.duplicates.hash(digest);
-        self.doomed.hash(digest);
+        self.handles_duplicates.hash(digest);
+        self.is_deadlock_victim.hash(digest);
     }
 }

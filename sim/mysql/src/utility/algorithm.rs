@@ -6,7 +6,7 @@ use rowlock_sql_mysql_sqlite::catalog::{Column, Table};
 use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl};
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
-use crate::database::InnoDb;
+use crate::database::MySql;
 
 /// What is done with the rows; of several actions, the last in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,14 +26,14 @@ const SHORT_MAX: u32 = 63;
 const ALWAYS_SHORT_MAX: u32 = 31;
 
 /// Whether an `ALTER TABLE` has an option with this value: `LOCK = NONE`.
-pub(crate) fn says(ddl: &Ddl, option: &str, wanted: &str) -> bool {
-    let is_it = |action: &Alter| matches!(action, Alter::Option(name, value) if name.eq_ignore_ascii_case(option) && value.eq_ignore_ascii_case(wanted));
-    matches!(ddl, Ddl::AlterTable { actions, .. } if actions.iter().any(is_it))
+pub(crate) fn has_option(ddl: &Ddl, option: &str, expected: &str) -> bool {
+    let matches_option = |action: &Alter| matches!(action, Alter::Option(name, value) if name.eq_ignore_ascii_case(option) && value.eq_ignore_ascii_case(expected));
+    matches!(ddl, Ddl::AlterTable { actions, .. } if actions.iter().any(matches_option))
 }
 
-impl InnoDb {
+impl MySql {
     /// Whether a change copies its table.
-    pub(crate) fn copies(&self, session: SessionId, ddl: &Ddl) -> bool {
+    pub(crate) fn uses_copy_algorithm(&self, session: SessionId, ddl: &Ddl) -> bool {
         matches!(ddl, Ddl::AlterTable { table, actions } if self.algorithm(session, table, actions) == Algorithm::Copy)
     }
 
@@ -47,7 +47,7 @@ impl InnoDb {
         let mut changed = table.clone();
         let mut all = Algorithm::Keep;
         for action in actions {
-            all = all.max(self.of_action(session, &changed, action));
+            all = all.max(self.action_algorithm(session, &changed, action));
             changed.apply(action);
         }
         let has_key = |table: &Table| table.indexes.iter().any(|index| index.primary);
@@ -57,8 +57,8 @@ impl InnoDb {
         }
     }
 
-    fn of_action(&self, session: SessionId, table: &Table, action: &Alter) -> Algorithm {
-        let is_mysql = !self.store.flavour.is_mariadb();
+    fn action_algorithm(&self, session: SessionId, table: &Table, action: &Alter) -> Algorithm {
+        let is_mysql = !self.store.flavor.is_mariadb();
         let is_indexed = |at: usize| {
             table
                 .indexes
@@ -70,13 +70,15 @@ impl InnoDb {
             Alter::AddColumn { indexes, .. } => is_mysql || !indexes.is_empty(),
             Alter::DropColumn(at) => is_mysql || is_indexed(*at),
             Alter::MoveColumn { .. } => is_mysql,
-            Alter::ChangeColumn(at, new) if self.stores_alike(&table.columns[*at], new) => {
+            Alter::ChangeColumn(at, new)
+                if self.is_storage_compatible(&table.columns[*at], new) =>
+            {
                 table.columns[*at].not_null.is_some() != new.not_null.is_some()
             }
             Alter::ChangeColumn(..) => return Algorithm::Copy,
             Alter::AddIndex(index) => index.primary,
             Alter::DropIndex(at) => table.indexes[*at].primary,
-            Alter::AddForeignKey(_) if self.store.session(session).settings.foreign_keys => {
+            Alter::AddForeignKey(_) if self.store.session(session).settings.foreign_key_checks => {
                 return Algorithm::Copy;
             }
             Alter::Option(name, value) => match &*name.to_ascii_lowercase() {
@@ -97,10 +99,10 @@ impl InnoDb {
     }
 
     /// Whether the values of a column are values of another as they are stored.
-    fn stores_alike(&self, old: &Column, new: &Column) -> bool {
+    fn is_storage_compatible(&self, old: &Column, new: &Column) -> bool {
         let fits = match (&old.ty, &new.ty) {
             (DeclaredType::Varchar(old), DeclaredType::Varchar(new)) => {
-                let is_short = self.store.flavour.is_mariadb() && *old <= ALWAYS_SHORT_MAX;
+                let is_short = self.store.flavor.is_mariadb() && *old <= ALWAYS_SHORT_MAX;
                 old <= new && (is_short || (*old <= SHORT_MAX) == (*new <= SHORT_MAX))
             }
             (DeclaredType::Enum(old), DeclaredType::Enum(new)) => new.starts_with(old),

@@ -7,61 +7,62 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 
 use super::algorithm::Algorithm;
-use super::ddl::{add_foreign_key_indexes, exists};
-use crate::database::InnoDb;
+use super::ddl::{add_foreign_key_indexes, table_exists_error};
+use crate::database::MySql;
 use crate::exec::handler::Handler;
-use crate::storage::journal::Run;
-use crate::storage::layout::{Shape, clustered};
+use crate::storage::journal::StatementJournal;
+use crate::storage::layout::{TableLayout, clustered_index_position};
 use rowlock_sql_mysql_sqlite::catalog::Table;
 use rowlock_sql_mysql_sqlite::exec::Executor;
-use rowlock_sql_mysql_sqlite::exec::assign::store;
+use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::plan::Alter;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 /// Where the values of a column of the changed table come from.
 #[derive(Clone, PartialEq)]
-enum Source {
+enum ColumnSource {
     Column(usize),
     Default(Value),
 }
 
 /// The indexes of a table, with the places that their columns have behind a change.
-fn moved(old: &Shape, sources: &[Source]) -> Shape {
-    let mut shape = old.clone();
-    for column in shape
+fn remap_index_columns(old: &TableLayout, sources: &[ColumnSource]) -> TableLayout {
+    let mut layout = old.clone();
+    for column in layout
         .indexes
         .iter_mut()
         .flat_map(|index| &mut index.columns)
     {
-        let place = sources
+        let position = sources
             .iter()
-            .position(|source| *source == Source::Column(*column));
+            .position(|source| *source == ColumnSource::Column(*column));
         // A hidden key is behind the others.
-        *column = place.unwrap_or(sources.len());
+        *column = position.unwrap_or(sources.len());
     }
-    shape
+    layout
 }
 
-impl InnoDb {
+impl MySql {
     pub(crate) fn alter(
         &mut self,
         session: SessionId,
         table: &Arc<Table>,
         actions: &[Alter],
     ) -> Result<(), DbError> {
-        let mut old = self.store.shape(table.id);
+        let mut old = self.store.layout(table.id);
         let mut new = Table::clone(table);
-        let mut rows = self.rows_of(&old);
+        let mut rows = self.committed_rows(&old);
         let mut rebuilt = self.algorithm(session, table, actions) > Algorithm::Keep;
-        let mut sources: Vec<Source> = (0..table.columns.len()).map(Source::Column).collect();
-        let mut next_number = None;
+        let mut sources: Vec<ColumnSource> =
+            (0..table.columns.len()).map(ColumnSource::Column).collect();
+        let mut next_auto_increment = None;
         for action in actions {
             match action {
                 Alter::AddColumn { column, at, .. } => {
                     let at = at.unwrap_or(new.columns.len());
-                    let value = self.default_of(session, column)?;
+                    let value = self.new_column_value(session, column)?;
                     change_rows(&mut rows, |values| values.insert(at, value.clone()));
-                    sources.insert(at, Source::Default(value));
+                    sources.insert(at, ColumnSource::Default(value));
                 }
                 Alter::DropColumn(at) => {
                     change_rows(&mut rows, |values| {
@@ -72,8 +73,9 @@ impl InnoDb {
                 Alter::ChangeColumn(at, column) => {
                     for (row, _) in &mut rows {
                         let mut values = row.to_vec();
-                        let dialect = self.store.flavour.dialect();
-                        values[*at] = store(column, values[*at].clone(), true, 1, dialect)?;
+                        let dialect = self.store.flavor.dialect();
+                        values[*at] =
+                            coerce_for_storage(column, values[*at].clone(), true, 1, dialect)?;
                         *row = values.into();
                     }
                 }
@@ -93,7 +95,7 @@ impl InnoDb {
                 }
                 Alter::RenameIndex(at, name) => {
                     // It stays the same index, also for older snapshots.
-                    let mut renamed = Shape::clone(&old);
+                    let mut renamed = TableLayout::clone(&old);
                     for index in &mut renamed.indexes {
                         if index.name == new.indexes[*at].name {
                             index.name = Arc::clone(name);
@@ -108,11 +110,11 @@ impl InnoDb {
                         false => schema.relation_names().contains(name),
                     };
                     if is_taken {
-                        return Err(exists(name));
+                        return Err(table_exists_error(name));
                     }
                 }
                 Alter::AddForeignKey(key)
-                    if self.store.session(session).settings.foreign_keys
+                    if self.store.session(session).settings.foreign_key_checks
                         && !rows.iter().all(|(row, _)| self.store.has_parent(key, row)) =>
                 {
                     let message =
@@ -125,7 +127,7 @@ impl InnoDb {
                 | Alter::AddForeignKey(_)
                 | Alter::DropForeignKey(_) => {}
                 Alter::Option(name, value) if name.eq_ignore_ascii_case("auto_increment") => {
-                    next_number = value.parse().ok();
+                    next_auto_increment = value.parse().ok();
                 }
                 Alter::Option(name, _)
                     if [
@@ -147,12 +149,14 @@ impl InnoDb {
                 add_foreign_key_indexes(&mut new);
             }
         }
-        let numbers = self.store.next_number(table.id);
+        let current_auto_increment = self.store.next_auto_increment(table.id);
         let id = new.id;
-        let key = |table: &Table| clustered(table).map(|at| Arc::clone(&table.indexes[at].name));
+        let key = |table: &Table| {
+            clustered_index_position(table).map(|at| Arc::clone(&table.indexes[at].name))
+        };
         rebuilt |= key(table) != key(&new);
         if rebuilt || table.temporary {
-            let hidden = clustered(&new).is_none();
+            let hidden = clustered_index_position(&new).is_none();
             let width = new.columns.len();
             for (at, (row, _)) in rows.iter_mut().enumerate() {
                 let own = row.iter().take(width).cloned();
@@ -162,52 +166,58 @@ impl InnoDb {
         }
         if table.temporary {
             self.remove_table(&old);
-            new.id = self.next_table();
+            new.id = self.next_table_id();
             let new = Arc::new(new);
             self.put_temporary(session, &new)?;
-            let shape = self.store.shape(new.id);
+            let layout = self.store.layout(new.id);
             for (row, number) in &rows {
-                for index in &shape.indexes {
-                    self.fill(&shape, index, row, *number)?;
+                for index in &layout.indexes {
+                    self.insert_index_record(&layout, index, row, *number)?;
                 }
             }
-            self.store
-                .set_next_number(new.id, next_number.unwrap_or(numbers));
-            self.skip_row_numbers(&shape, rows.len());
+            self.store.set_next_auto_increment(
+                new.id,
+                next_auto_increment.unwrap_or(current_auto_increment),
+            );
+            self.skip_row_ids(&layout, rows.len());
             return Ok(());
         }
         if rebuilt {
             // A copy of the table: snapshots older than it cannot read it.
             self.remove_table(&old);
-            new.id = self.next_table();
+            new.id = self.next_table_id();
             let id = new.id;
             let count = rows.len();
             self.put_table(&Arc::new(new), None, rows)?;
             self.store
-                .set_next_number(id, next_number.unwrap_or(numbers));
-            let shape = self.store.shape(id);
-            self.skip_row_numbers(&shape, count);
+                .set_next_auto_increment(id, next_auto_increment.unwrap_or(current_auto_increment));
+            let layout = self.store.layout(id);
+            self.skip_row_ids(&layout, count);
             return Ok(());
         }
         let new = Arc::new(new);
-        self.put_table(&new, Some(&moved(&old, &sources)), rows)?;
+        self.put_table(&new, Some(&remap_index_columns(&old, &sources)), rows)?;
         self.move_columns(&old, &sources);
-        let shape = self.store.shape(id);
+        let layout = self.store.layout(id);
         for index in &old.indexes {
-            if !shape.indexes.iter().any(|i| i.id == index.id) {
+            if !layout.indexes.iter().any(|i| i.id == index.id) {
                 self.store.drop_index(index.id);
             }
         }
-        if let Some(next) = next_number {
-            self.store.set_next_number(id, next);
+        if let Some(next) = next_auto_increment {
+            self.store.set_next_auto_increment(id, next);
         }
         Ok(())
     }
 
     /// Gives every version of every row the new columns. Other indexes have only their own.
-    fn move_columns(&mut self, old: &Shape, sources: &[Source]) {
+    fn move_columns(&mut self, old: &TableLayout, sources: &[ColumnSource]) {
         let width = old.table.columns.len();
-        if sources.iter().cloned().eq((0..width).map(Source::Column)) {
+        if sources
+            .iter()
+            .cloned()
+            .eq((0..width).map(ColumnSource::Column))
+        {
             return;
         }
         let index = old.clustered().id;
@@ -218,8 +228,8 @@ impl InnoDb {
         for (key, mut record) in records {
             for version in record.older.iter_mut().chain([&mut record.newest]) {
                 let values = sources.iter().map(|source| match source {
-                    Source::Column(at) => &version.row[*at],
-                    Source::Default(value) => value,
+                    ColumnSource::Column(at) => &version.row[*at],
+                    ColumnSource::Default(value) => value,
                 });
                 version.row = values.chain(&version.row[width..]).cloned().collect();
             }
@@ -228,16 +238,16 @@ impl InnoDb {
     }
 
     /// Rows that are there already have taken the first hidden row numbers.
-    fn skip_row_numbers(&mut self, shape: &Shape, count: usize) {
-        if shape.hidden_key {
+    fn skip_row_ids(&mut self, layout: &TableLayout, count: usize) {
+        if layout.hidden_key {
             for _ in 0..count {
-                self.store.draw_row_number(shape.table.id);
+                self.store.allocate_row_id(layout.table.id);
             }
         }
     }
 
     /// The value that existing rows get in a new column.
-    pub(crate) fn default_of(
+    pub(crate) fn new_column_value(
         &mut self,
         session: SessionId,
         column: &rowlock_sql_mysql_sqlite::catalog::Column,
@@ -249,24 +259,24 @@ impl InnoDb {
                 (Some(_), DeclaredType::Int { .. }) => Value::Int(0),
                 (Some(_), DeclaredType::Char(_) | DeclaredType::Varchar(_)) => Value::text(""),
                 _ => {
-                    let what = "a new column that is NOT NULL and has no default";
-                    return Err(DbError::unsupported(what, None));
+                    let feature = "a new column that is NOT NULL and has no default";
+                    return Err(DbError::unsupported(feature, None));
                 }
             });
         };
-        let mut run = Run::new(self.store.now_unrecorded());
+        let mut journal = StatementJournal::new(self.store.now_unrecorded());
         let mut handler = Handler {
             store: &mut self.store,
-            run: &mut run,
+            journal: &mut journal,
             session,
             args: &[],
-            facts: crate::exec::handler::Facts::default(),
+            info: crate::exec::handler::StatementInfo::default(),
             waiting: None,
             invocation: None,
         };
-        let dialect = handler.store.flavour.dialect();
+        let dialect = handler.store.flavor.dialect();
         match Executor::new(&mut handler, dialect).value(default) {
-            Ok(value) => store(column, value, true, 1, dialect),
+            Ok(value) => coerce_for_storage(column, value, true, 1, dialect),
             Err(rowlock_sql_mysql_sqlite::exec::storage::Stop::Error(error)) => Err(*error),
             Err(rowlock_sql_mysql_sqlite::exec::storage::Stop::Wait) => {
                 Err(DbError::unsupported("a default that waits", None))

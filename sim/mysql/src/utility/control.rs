@@ -3,48 +3,49 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rowlock_engine::trace::Trace;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Isolation, Reply, Value};
+use rowlock_model::{DbError, Isolation, QueryResult, Value};
 
-use crate::database::InnoDb;
+use crate::database::MySql;
 use crate::errors;
-use crate::exec::execute::Tables;
+use crate::exec::execute::UsedTables;
 use crate::exec::functions::connection_id;
-use crate::exec::handler::Facts;
+use crate::exec::handler::StatementInfo;
 use crate::lock::TableMode;
-use crate::lock::mdl::MetaMode;
-use crate::session::state::{Completion, NextModes, Savepoint};
-use crate::session::statement::{Halt, Parsed, metadata_halt, notices};
-use crate::storage::journal::Run;
+use crate::lock::mdl::MdlMode;
+use crate::session::state::{Completion, NextTransaction, Savepoint};
+use crate::session::statement::{Interrupt, ParsedStatement, mdl_error_to_interrupt, notices};
+use crate::storage::journal::StatementJournal;
 use rowlock_sql_mysql_sqlite::parse::ast::{
     self, Control, Node, NodeKind, Scope, SetItem, Show, TableLock,
 };
-use rowlock_sql_mysql_sqlite::{Scalar, lower_scalar};
+use rowlock_sql_mysql_sqlite::{BoundScalar, bind_scalar};
 
-impl InnoDb {
+impl MySql {
     /// Runs a control statement.
     pub(crate) fn control(
         &mut self,
         session: SessionId,
         control: &Control,
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
         if matches!(
             control,
             Control::Show(_) | Control::Analyze(_) | Control::LockTables(_)
         ) {
             self.store.reads_schema();
         }
-        let unsupported =
-            |what: &str| -> Halt { DbError::unsupported(what, Some(parsed.tree.offset)).into() };
+        let unsupported = |feature: &str| -> Interrupt {
+            DbError::unsupported(feature, Some(parsed.tree.offset)).into()
+        };
         match control {
             Control::Begin(_) => {
                 self.begin_commit(session)?;
                 self.begin(session, false, None);
-                Ok(Reply::tag("BEGIN"))
+                Ok(QueryResult::tag("BEGIN"))
             }
             Control::StartTransaction {
                 snapshot,
@@ -52,29 +53,29 @@ impl InnoDb {
             } => {
                 self.begin_commit(session)?;
                 self.begin(session, *snapshot, *read_only);
-                Ok(Reply::tag("START TRANSACTION"))
+                Ok(QueryResult::tag("START TRANSACTION"))
             }
             Control::Commit { chain, release } => {
                 self.begin_commit(session)?;
                 self.complete(session, true, *chain, *release);
-                Ok(Reply::tag("COMMIT"))
+                Ok(QueryResult::tag("COMMIT"))
             }
             Control::Rollback { chain, release } => {
                 self.complete(session, false, *chain, *release);
-                Ok(Reply::tag("ROLLBACK"))
+                Ok(QueryResult::tag("ROLLBACK"))
             }
             Control::Savepoint(name) => {
                 self.savepoint(session, &name.name);
-                Ok(Reply::tag("SAVEPOINT"))
+                Ok(QueryResult::tag("SAVEPOINT"))
             }
             Control::RollbackTo(name) => {
                 self.rollback_to_savepoint(session, &name.name)?;
-                Ok(Reply::tag("ROLLBACK"))
+                Ok(QueryResult::tag("ROLLBACK"))
             }
             Control::Release(name) => {
                 let at = self.find_savepoint(session, &name.name)?;
                 self.store.session_mut(session).savepoints.truncate(at);
-                Ok(Reply::tag("RELEASE"))
+                Ok(QueryResult::tag("RELEASE"))
             }
             Control::SetTransaction {
                 scope,
@@ -82,46 +83,46 @@ impl InnoDb {
                 read_only,
             } => {
                 self.set_transaction(session, *scope, *isolation, *read_only)?;
-                Ok(Reply::tag("SET"))
+                Ok(QueryResult::tag("SET"))
             }
-            Control::Set(items) => self.set(session, items, parsed, args, run),
+            Control::Set(items) => self.set(session, items, parsed, args, journal),
             Control::LockTables(locks) => {
-                run.uses_tables = true;
-                self.lock_tables(session, locks, run)
-                    .or_else(|halt| self.settle(session, run, Err(halt)))
+                journal.uses_tables = true;
+                self.lock_tables(session, locks, journal)
+                    .or_else(|interrupt| self.finish_statement(session, journal, Err(interrupt)))
             }
             Control::UnlockTables => {
                 if !self.store.session(session).locked_tables.is_empty() {
                     self.commit_implicitly(session);
                 }
                 self.unlock_tables(session);
-                self.unlock_all(session);
-                Ok(Reply::tag("UNLOCK TABLES"))
+                self.release_global_read_lock(session);
+                Ok(QueryResult::tag("UNLOCK TABLES"))
             }
             Control::Kill { query_only, id } => {
-                let value = self.scalar(session, id, parsed, args, run)?;
+                let value = self.eval_scalar(session, id, parsed, args, journal)?;
                 self.kill(session, *query_only, &value)
             }
             Control::Do(nodes) => {
                 for node in nodes {
-                    self.scalar(session, node, parsed, args, run)?;
+                    self.eval_scalar(session, node, parsed, args, journal)?;
                 }
-                self.after_expressions(session, run);
-                Ok(Reply::tag("DO"))
+                self.finish_expressions(session, journal);
+                Ok(QueryResult::tag("DO"))
             }
             Control::Use(name) => self.change_database(session, &name.name),
             Control::Analyze(names) => {
                 let result = self
-                    .open_to_analyze(session, names, run)
+                    .open_tables_for_analyze(session, names, journal)
                     .map(|()| self.analyze(names));
-                self.settle(session, run, result)
+                self.finish_statement(session, journal, result)
             }
             Control::Flush(words, _)
                 if matches!(&words[..], [tables, with, read, lock]
                     if matches!(&**tables, "TABLES" | "TABLE")
                         && with == "WITH" && read == "READ" && lock == "LOCK") =>
             {
-                self.lock_all_for_reading(session, run)
+                self.acquire_global_read_lock(session, journal)
             }
             Control::Flush(words, _)
                 if words.len() == 1
@@ -130,28 +131,28 @@ impl InnoDb {
                         "TABLES" | "TABLE" | "STATUS" | "LOGS" | "PRIVILEGES"
                     ) =>
             {
-                self.commit_before(session)?;
-                Ok(Reply::tag("FLUSH"))
+                self.commit_before_statement(session)?;
+                Ok(QueryResult::tag("FLUSH"))
             }
             Control::Show(show) => {
-                run.uses_tables = !matches!(show, Show::Warnings { .. });
+                journal.uses_tables = !matches!(show, Show::Warnings { .. });
                 self.show(session, show, parsed)
             }
             Control::Call { name, args: list } => {
-                self.call(session, (name, list), parsed, args, run)
+                self.call(session, (name, list), parsed, args, journal)
             }
-            Control::Signal(signal) => self.signal(session, signal, parsed, args, run),
+            Control::Signal(signal) => self.signal(session, signal, parsed, args, journal),
             Control::GetDiagnostics { condition, items } => {
-                self.get_diagnostics(session, (condition.as_ref(), items), parsed, args, run)
+                self.get_diagnostics(session, (condition.as_ref(), items), parsed, args, journal)
             }
             Control::Prepare { name, from } => {
-                self.prepare_text(session, (name, from), parsed, args, run)
+                self.prepare_text(session, (name, from), parsed, args, journal)
             }
             Control::Execute { name, using } => {
-                self.execute_prepared(session, (name, using), parsed, args, run)
+                self.execute_prepared(session, (name, using), parsed, args, journal)
             }
             Control::ExecuteImmediate { from, using } => {
-                self.execute_immediately(session, (from, using), parsed, args, run)
+                self.execute_immediately(session, (from, using), parsed, args, journal)
             }
             Control::Deallocate(name) => Ok(self.deallocate(session, name)?),
             Control::Explain(_) => Err(unsupported("EXPLAIN")),
@@ -183,11 +184,14 @@ impl InnoDb {
     /// Commits the open transaction, as many statements do before they begin.
     pub(crate) fn commit_implicitly(&mut self, session: SessionId) {
         self.end(session, true, false);
-        self.store.world.trace.push(session, Trace::Implicit);
+        self.store
+            .world
+            .trace
+            .push(session, TraceEvent::ImplicitCommit);
     }
 
     /// The same, once nobody keeps it from that (manual, "Statements That Cause an Implicit Commit").
-    pub(crate) fn commit_before(&mut self, session: SessionId) -> Result<(), Halt> {
+    pub(crate) fn commit_before_statement(&mut self, session: SessionId) -> Result<(), Interrupt> {
         self.begin_commit(session)?;
         self.commit_implicitly(session);
         Ok(())
@@ -224,17 +228,18 @@ impl InnoDb {
         chain: Option<bool>,
         release: Option<bool>,
     ) {
-        let usual = self.store.session(session).settings.completion;
-        let chain = chain.unwrap_or(usual == Completion::Chain && release != Some(true));
-        let release = release.unwrap_or(usual == Completion::Release && !chain);
+        let default_completion = self.store.session(session).settings.completion;
+        let chain =
+            chain.unwrap_or(default_completion == Completion::Chain && release != Some(true));
+        let release = release.unwrap_or(default_completion == Completion::Release && !chain);
         self.end(session, commits, chain);
         if release {
-            self.end_session(session, errors::gone());
+            self.end_session(session, errors::server_gone());
         }
     }
 
     /// `ANALYZE TABLE`: statistics are not kept, the answer is the server's.
-    fn analyze(&self, names: &[ast::TableName]) -> Reply {
+    fn analyze(&self, names: &[ast::TableName]) -> QueryResult {
         let mut rows = Vec::new();
         for name in names {
             let name = &name.name.name;
@@ -250,14 +255,18 @@ impl InnoDb {
                 row("status", "Operation failed".to_owned());
             }
         }
-        let mut reply = super::show::reply(&["Table", "Op", "Msg_type", "Msg_text"], rows);
+        let mut reply = super::show::text_result(&["Table", "Op", "Msg_type", "Msg_text"], rows);
         reply.tag = "ANALYZE".into();
         Arc::make_mut(&mut reply.columns)[3].type_name = "mediumtext".into();
         reply
     }
 
     /// `USE`. One database has tables; the others have views of the server.
-    fn change_database(&mut self, session: SessionId, name: &str) -> Result<Reply, Halt> {
+    fn change_database(
+        &mut self,
+        session: SessionId,
+        name: &str,
+    ) -> Result<QueryResult, Interrupt> {
         let views = ["information_schema", "performance_schema"];
         let known = name == &*self.store.database || views.contains(&name);
         if !known && matches!(name, "mysql" | "sys") {
@@ -268,7 +277,7 @@ impl InnoDb {
             return Err(errors::mysql(1049, "42000", message).into());
         }
         self.store.session_mut(session).schema = name.into();
-        Ok(Reply::tag("USE"))
+        Ok(QueryResult::tag("USE"))
     }
 
     fn savepoint(&mut self, session: SessionId, name: &Arc<str>) {
@@ -285,7 +294,7 @@ impl InnoDb {
             .retain(|s| !s.name.eq_ignore_ascii_case(name));
         state.savepoints.push(Savepoint {
             name: Arc::clone(name),
-            changes,
+            undo_len: changes,
         });
     }
 
@@ -299,12 +308,12 @@ impl InnoDb {
 
     fn rollback_to_savepoint(&mut self, session: SessionId, name: &str) -> Result<(), DbError> {
         let at = self.find_savepoint(session, name)?;
-        let changes = self.store.session(session).savepoints[at].changes;
+        let changes = self.store.session(session).savepoints[at].undo_len;
         self.store.session_mut(session).savepoints.truncate(at + 1);
         match changes {
             Some(changes) => self.store.rollback_to(session, changes),
             // InnoDB joined afterwards: its transaction ends, with its locks and its read view.
-            None => self.store.leave(session),
+            None => self.store.rollback_engine(session),
         }
         Ok(())
     }
@@ -328,7 +337,7 @@ impl InnoDb {
                 if state.in_transaction {
                     return Err(errors::transaction_characteristics());
                 }
-                state.next = NextModes {
+                state.next = NextTransaction {
                     isolation: isolation.or(state.next.isolation),
                     read_only: read_only.or(state.next.read_only),
                 };
@@ -349,27 +358,27 @@ impl InnoDb {
         &mut self,
         session: SessionId,
         items: &[SetItem],
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
         for item in items {
             match item {
                 SetItem::User { name, value } => {
-                    let value = self.scalar(session, value, parsed, args, run)?;
-                    self.store.set_variable(session, name, value);
+                    let value = self.eval_scalar(session, value, parsed, args, journal)?;
+                    self.store.set_user_variable(session, name, value);
                 }
                 SetItem::System { scope, name, value } => {
-                    let value = self.setting(session, value, parsed, args, run)?;
+                    let value = self.eval_setting(session, value, parsed, args, journal)?;
                     let name = name.name.to_ascii_lowercase();
-                    self.set_variable(session, *scope, &name, value.as_ref(), run)?;
+                    self.set_variable(session, *scope, &name, value.as_ref(), journal)?;
                 }
             }
         }
-        self.after_expressions(session, run);
-        Ok(Reply {
-            notices: notices(run),
-            ..Reply::tag("SET")
+        self.finish_expressions(session, journal);
+        Ok(QueryResult {
+            notices: notices(journal),
+            ..QueryResult::tag("SET")
         })
     }
 
@@ -379,24 +388,25 @@ impl InnoDb {
         scope: Scope,
         name: &str,
         value: Option<&Value>,
-        run: &mut Run,
+        journal: &mut StatementJournal,
     ) -> Result<(), DbError> {
         // `@@transaction_isolation = ..` without a scope is for the next transaction.
-        let of_next = scope == Scope::Next;
+        let for_next_transaction = scope == Scope::Next;
         let characteristic = match name {
             "transaction_isolation" | "tx_isolation" => Some(true),
             "transaction_read_only" | "tx_read_only" => Some(false),
             _ => None,
         };
         let state = self.store.session(session);
-        let was = state.settings.autocommit;
-        if of_next && characteristic.is_some() && state.in_transaction {
+        let was_autocommit = state.settings.autocommit;
+        if for_next_transaction && characteristic.is_some() && state.in_transaction {
             return Err(errors::transaction_characteristics());
         }
-        let before = (of_next && characteristic.is_some()).then(|| state.settings.clone());
+        let before =
+            (for_next_transaction && characteristic.is_some()).then(|| state.settings.clone());
         let warnings =
             crate::session::variables::set(&mut self.store, session, scope, name, value)?;
-        run.warnings.extend(warnings);
+        journal.warnings.extend(warnings);
         if let Some(before) = before {
             let state = self.store.session_mut(session);
             let asked = std::mem::replace(&mut state.settings, before);
@@ -405,36 +415,38 @@ impl InnoDb {
                 _ => state.next.read_only = Some(asked.read_only),
             }
         }
-        if !was && self.store.session(session).settings.autocommit {
+        if !was_autocommit && self.store.session(session).settings.autocommit {
             self.commit_implicitly(session);
         }
         Ok(())
     }
 
     /// The value of a setting: a bare word is a text, `DEFAULT` is none.
-    fn setting(
+    fn eval_setting(
         &mut self,
         session: SessionId,
         node: &Node,
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &mut Run,
-    ) -> Result<Option<Value>, Halt> {
+        journal: &mut StatementJournal,
+    ) -> Result<Option<Value>, Interrupt> {
         match &node.kind {
             NodeKind::Default(None) => Ok(None),
             NodeKind::Name(names) if names.len() == 1 => {
                 Ok(Some(Value::Text(names[0].name.clone())))
             }
-            _ => self.scalar(session, node, parsed, args, run).map(Some),
+            _ => self
+                .eval_scalar(session, node, parsed, args, journal)
+                .map(Some),
         }
     }
 
     /// Reads of a control statement end as those of a statement do.
-    pub(crate) fn after_expressions(&mut self, session: SessionId, run: &Run) {
-        if run.within.is_some() {
+    pub(crate) fn finish_expressions(&mut self, session: SessionId, journal: &StatementJournal) {
+        if journal.caller_context.is_some() {
             return;
         }
-        if let Some(id) = run.insert_id {
+        if let Some(id) = journal.insert_id {
             self.store.session_mut(session).last_insert_id = id;
         }
         if !self.store.session(session).in_transaction {
@@ -444,77 +456,77 @@ impl InnoDb {
     }
 
     /// The value of an expression of a program.
-    pub(crate) fn expression(
+    pub(crate) fn eval_program_expression(
         &mut self,
         session: SessionId,
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &mut Run,
-    ) -> Result<Value, Halt> {
+        journal: &mut StatementJournal,
+    ) -> Result<Value, Interrupt> {
         let ast::Statement::Control(Control::Do(nodes)) = &parsed.tree.tree else {
             panic!("an expression is kept as a DO")
         };
-        if !run.resumed {
-            run.text = Arc::clone(&parsed.text);
+        if !journal.resumed {
+            journal.text = Arc::clone(&parsed.text);
         }
-        if let Some(error) = self.failed_wait(session, run) {
-            let ended = self.settle(session, run, Err(error.into()));
+        if let Some(error) = self.wait_error(session, journal) {
+            let ended = self.finish_statement(session, journal, Err(error.into()));
             return Err(ended.expect_err("an error stays one"));
         }
-        let value = self.scalar(session, &nodes[0], parsed, args, run)?;
-        self.after_expressions(session, run);
+        let value = self.eval_scalar(session, &nodes[0], parsed, args, journal)?;
+        self.finish_expressions(session, journal);
         Ok(value)
     }
 
     /// The value of an expression.
-    pub(crate) fn scalar(
+    pub(crate) fn eval_scalar(
         &mut self,
         session: SessionId,
         node: &Node,
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &mut Run,
-    ) -> Result<Value, Halt> {
+        journal: &mut StatementJournal,
+    ) -> Result<Value, Interrupt> {
         self.store.reads_schema();
-        let names = crate::storage::catalog::Names {
-            locals: run.locals.as_deref(),
-            ..self.names(session)
+        let names = crate::storage::catalog::NameResolver {
+            locals: journal.locals.as_deref(),
+            ..self.name_resolver(session)
         };
-        let asked = if run.locals.is_some() { &[] } else { args };
-        let Scalar {
+        let asked = if journal.locals.is_some() { &[] } else { args };
+        let BoundScalar {
             expr,
             tables,
             functions,
-        } = lower_scalar(node, &parsed.tree, &names, asked)?;
+        } = bind_scalar(node, &parsed.tree, &names, asked)?;
         let uses = !tables.is_empty() || !functions.is_empty();
-        run.uses_tables |= uses;
-        if !run.resumed && uses && run.within.is_none() {
+        journal.uses_tables |= uses;
+        if !journal.resumed && uses && journal.caller_context.is_none() {
             self.open_transaction(session);
         }
         let stored = tables.iter().filter(|(table, _)| !table.temporary);
         let own: Vec<_> = stored
-            .map(|(table, _)| (Arc::clone(&table.name), MetaMode::SharedRead))
+            .map(|(table, _)| (Arc::clone(&table.name), MdlMode::SharedRead))
             .collect();
-        let of_programs = self.locks_of_functions(session, &functions);
+        let program_locks = self.function_locks(session, &functions);
         self.lock_each(session, &own, true)?;
-        self.lock_each(session, &of_programs, true)?;
-        let facts = Facts {
-            locks_what_it_reads: true,
-            ..Facts::default()
+        self.lock_each(session, &program_locks, true)?;
+        let info = StatementInfo {
+            locks_read_tables: true,
+            ..StatementInfo::default()
         };
-        let used = Tables {
-            own: &own,
-            of_programs: &of_programs,
+        let used = UsedTables {
+            direct: &own,
+            via_programs: &program_locks,
         };
-        let result = self.execute(session, args, (facts, used), run, |executor| {
+        let result = self.execute(session, args, (info, used), journal, |executor| {
             executor.value_in_set(&expr)
         });
         match result {
             Ok(value) => Ok(value),
-            Err(halt) => {
-                let result = Err(halt);
-                match self.settle(session, run, result) {
-                    Err(halt) => Err(halt),
+            Err(interrupt) => {
+                let result = Err(interrupt);
+                match self.finish_statement(session, journal, result) {
+                    Err(interrupt) => Err(interrupt),
                     Ok(_) => unreachable!("an error stays one"),
                 }
             }
@@ -525,43 +537,49 @@ impl InnoDb {
         &mut self,
         session: SessionId,
         locks: &[TableLock],
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
-        if !run.begun {
-            self.commit_before(session)?;
-            run.begun = true;
-            run.locks_tables = true;
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
+        if !journal.has_committed_implicitly {
+            self.commit_before_statement(session)?;
+            journal.has_committed_implicitly = true;
+            journal.locks_tables = true;
             self.unlock_tables(session);
         }
         if locks.iter().any(|lock| lock.write) {
-            self.check_may_change(session)?;
-            self.announce_changes(session, true)?;
+            self.check_writable(session)?;
+            self.acquire_global_write_intention(session, true)?;
         }
-        let mut wanted: BTreeMap<Arc<str>, bool> = BTreeMap::new();
+        let mut requested: BTreeMap<Arc<str>, bool> = BTreeMap::new();
         for lock in locks {
             let name = &lock.name.name.name;
             if self.store.schema().table(name).is_none() {
                 return Err(self.no_such_table(name).into());
             }
-            *wanted.entry(Arc::clone(name)).or_default() |= lock.write;
+            *requested.entry(Arc::clone(name)).or_default() |= lock.write;
         }
         // The tables of triggers are locked as well; MariaDB does so for itself only.
-        let mut modes: BTreeMap<Arc<str>, MetaMode> = BTreeMap::new();
-        for name in wanted.iter().filter(|(_, write)| **write).map(|(n, _)| n) {
-            for (table, mode) in self.locks_of_triggers(session, name) {
+        let mut modes: BTreeMap<Arc<str>, MdlMode> = BTreeMap::new();
+        for name in requested
+            .iter()
+            .filter(|(_, write)| **write)
+            .map(|(n, _)| n)
+        {
+            for (table, mode) in self.trigger_locks(session, name) {
                 let held = modes.entry(table).or_insert(mode);
                 *held = (*held).max(mode);
             }
         }
-        let is_mariadb = self.store.flavour.is_mariadb();
-        let others = modes.iter().filter(|(name, _)| !wanted.contains_key(*name));
+        let is_mariadb = self.store.flavor.is_mariadb();
+        let others = modes
+            .iter()
+            .filter(|(name, _)| !requested.contains_key(*name));
         let others: Vec<_> = others
             .map(|(name, mode)| (Arc::clone(name), *mode))
             .collect();
         let asked = |name: &Arc<str>, write: bool| {
             let mode = match write {
-                true => MetaMode::SharedNoReadWrite,
-                false => MetaMode::SharedReadOnly,
+                true => MdlMode::SharedNoReadWrite,
+                false => MdlMode::SharedReadOnly,
             };
             (Arc::clone(name), mode)
         };
@@ -569,14 +587,14 @@ impl InnoDb {
         let read = locks
             .iter()
             .map(|lock| &lock.name.name.name)
-            .filter(|name| !wanted[*name]);
-        let written = wanted.iter().filter(|(_, write)| **write);
+            .filter(|name| !requested[*name]);
+        let written = requested.iter().filter(|(_, write)| **write);
         let mut locks: Vec<_> = written.map(|(name, _)| asked(name, true)).collect();
         if is_mariadb {
             // It opens tables as a reader before it shuts writers out.
             locks.extend(
                 read.clone()
-                    .map(|name| (Arc::clone(name), MetaMode::SharedRead)),
+                    .map(|name| (Arc::clone(name), MdlMode::SharedRead)),
             );
         }
         locks.extend(read.map(|name| asked(name, false)));
@@ -584,41 +602,41 @@ impl InnoDb {
             locks.sort();
         }
         for (name, mode) in others {
-            let write = mode > MetaMode::SharedRead;
+            let write = mode > MdlMode::SharedRead;
             locks.push(match is_mariadb {
                 true => (Arc::clone(&name), mode),
                 false => asked(&name, write),
             });
-            wanted.insert(name, write);
+            requested.insert(name, write);
         }
         for (name, mode) in &locks {
             self.store
                 .lock_metadata(session, name, *mode, true, true)
-                .map_err(metadata_halt)?;
+                .map_err(mdl_error_to_interrupt)?;
         }
         let settings = &self.store.session(session).settings;
         if settings.table_locks && !settings.autocommit {
-            self.lock_in_engine(session, &wanted);
+            self.lock_in_engine(session, &requested);
         }
-        self.store.session_mut(session).locked_tables = wanted;
-        Ok(Reply::tag("LOCK TABLES"))
+        self.store.session_mut(session).locked_tables = requested;
+        Ok(QueryResult::tag("LOCK TABLES"))
     }
 
     /// Outside of autocommit, InnoDB locks the tables of `LOCK TABLES` itself, until the transaction ends.
     /// Nobody can be in the way: the metadata locks come first.
-    fn lock_in_engine(&mut self, session: SessionId, wanted: &BTreeMap<Arc<str>, bool>) {
+    fn lock_in_engine(&mut self, session: SessionId, requested: &BTreeMap<Arc<str>, bool>) {
         self.open_transaction(session);
         let level = self.store.session(session).level;
         self.store.join(session, level);
-        for (name, write) in wanted {
-            let Some(shape) = self.store.schema().table(name) else {
+        for (name, write) in requested {
+            let Some(layout) = self.store.schema().table(name) else {
                 continue;
             };
             let mode = match write {
                 true => TableMode::Exclusive,
                 false => TableMode::Shared,
             };
-            let table = shape.table.id;
+            let table = layout.table.id;
             self.store.lock_table(session, table, mode);
         }
     }
@@ -640,14 +658,19 @@ impl InnoDb {
         )
     }
 
-    fn kill(&mut self, session: SessionId, query_only: bool, id: &Value) -> Result<Reply, Halt> {
+    fn kill(
+        &mut self,
+        session: SessionId,
+        query_only: bool,
+        id: &Value,
+    ) -> Result<QueryResult, Interrupt> {
         let victim = self
             .store
             .sessions()
             .find(|s| id.as_int() == Some(connection_id(*s)));
-        let victim = victim.filter(|s| self.store.session(*s).gone.is_none());
+        let victim = victim.filter(|s| self.store.session(*s).closed_error.is_none());
         let Some(victim) = victim else {
-            let message = format!("Unknown thread id: {}", errors::shown(id));
+            let message = format!("Unknown thread id: {}", errors::display_value(id));
             return Err(errors::mysql(1094, "HY000", message).into());
         };
         if victim == session {
@@ -656,8 +679,8 @@ impl InnoDb {
         if query_only {
             self.interrupt(victim);
         } else {
-            self.end_session(victim, errors::lost());
+            self.end_session(victim, errors::connection_lost());
         }
-        Ok(Reply::tag("KILL"))
+        Ok(QueryResult::tag("KILL"))
     }
 }

@@ -4,87 +4,93 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Reply, Row};
+use rowlock_model::{DbError, QueryResult, Row};
 
-use crate::database::InnoDb;
-use crate::exec::execute::Tables;
-use crate::exec::handler::{Facts, Handler};
-use crate::session::state::Told;
-use crate::session::statement::{Halt, halt, notices};
-use crate::storage::journal::Run;
-use crate::storage::layout::{IndexId, Shape};
+use crate::database::MySql;
+use crate::exec::execute::UsedTables;
+use crate::exec::handler::{Handler, StatementInfo};
+use crate::session::state::InfoMessage;
+use crate::session::statement::{Interrupt, notices, stop_to_interrupt};
+use crate::storage::journal::StatementJournal;
+use crate::storage::layout::{IndexId, TableLayout};
 use rowlock_engine::stamp;
 use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
-use rowlock_sql_mysql_sqlite::exec::assign::store;
+use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Storage};
 use rowlock_sql_mysql_sqlite::plan::query::{OutputColumn, Query};
 
-impl InnoDb {
+impl MySql {
     /// `CREATE TABLE .. SELECT`. The rows are read as those of `INSERT .. SELECT` are; a table that others
     /// see is there once they are all in it.
-    pub(crate) fn create_from(
+    pub(crate) fn create_table_as_select(
         &mut self,
         session: SessionId,
         table: &Table,
         query: &Query,
         if_not_exists: bool,
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
-        if self.is_there(session, table) {
-            self.create_table(session, table, if_not_exists, &mut run.warnings)?;
-            return Ok(Reply::tag("CREATE TABLE"));
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
+        if self.table_exists(session, table) {
+            self.create_table(session, table, if_not_exists, &mut journal.warnings)?;
+            return Ok(QueryResult::tag("CREATE TABLE"));
         }
-        let facts = Facts {
+        let info = StatementInfo {
             writes: true,
-            ..Facts::default()
+            ..StatementInfo::default()
         };
-        let dialect = self.store.flavour.dialect();
-        let selected = self.execute(session, &[], (facts, Tables::default()), run, |executor| {
-            executor.rows_to_store(query)
-        })?;
+        let dialect = self.store.flavor.dialect();
+        let selected = self.execute(
+            session,
+            &[],
+            (info, UsedTables::default()),
+            journal,
+            |executor| executor.rows_to_store(query),
+        )?;
         let mut rows: Vec<Row> = Vec::new();
         for (number, values) in selected.iter().enumerate() {
             let mut row = Vec::new();
             for column in &table.columns {
                 let same = |c: &OutputColumn| c.name.eq_ignore_ascii_case(&column.name);
                 let value = match query.columns.iter().position(same) {
-                    Some(at) => store(column, values[at].clone(), true, number + 1, dialect)?,
-                    None => self.default_of(session, column)?,
+                    Some(at) => {
+                        coerce_for_storage(column, values[at].clone(), true, number + 1, dialect)?
+                    }
+                    None => self.new_column_value(session, column)?,
                 };
                 row.push(value);
             }
             rows.push(row.into());
         }
         let count = rows.len();
-        let mut made = table.clone();
-        made.id = self.next_table();
-        let made = Arc::new(made);
+        let mut new_table = table.clone();
+        new_table.id = self.next_table_id();
+        let new_table = Arc::new(new_table);
         if table.temporary {
-            self.put_temporary(session, &made)?;
+            self.put_temporary(session, &new_table)?;
         } else {
-            self.put_table(&made, None, Vec::new())?;
+            self.put_table(&new_table, None, Vec::new())?;
         }
         let before = self.store.trx(session).undo.len();
-        if let Err(error) = self.fill_new(session, &made, rows) {
+        if let Err(error) = self.populate_new_table(session, &new_table, rows) {
             self.store.rollback_to(session, before);
-            let shape = self.store.shape(made.id);
-            self.remove_table(&shape);
+            let layout = self.store.layout(new_table.id);
+            self.remove_table(&layout);
             return Err(error);
         }
         let state = self.store.session_mut(session);
         state.row_count = count as i64;
-        state.told = Told::Records {
+        state.info_message = InfoMessage::Records {
             records: count as u64,
-            warnings: run.warnings.len(),
+            warnings: journal.warnings.len(),
         };
-        Ok(Reply {
+        Ok(QueryResult {
             affected: count as u64,
-            notices: notices(run),
-            ..Reply::tag("CREATE TABLE")
+            notices: notices(journal),
+            ..QueryResult::tag("CREATE TABLE")
         })
     }
 
-    pub(crate) fn is_there(&self, session: SessionId, table: &Table) -> bool {
+    pub(crate) fn table_exists(&self, session: SessionId, table: &Table) -> bool {
         match table.temporary {
             true => self
                 .store
@@ -109,35 +115,37 @@ impl InnoDb {
         }
         let created = self.store.world.counters_mut().commit;
         let ids: Vec<IndexId> = (0..=table.indexes.len())
-            .map(|_| self.next_index())
+            .map(|_| self.next_index_id())
             .collect();
         let mut ids = ids.into_iter();
-        let shape = Shape::new(table, None, created, || ids.next().unwrap_or(IndexId(0)));
-        for index in &shape.indexes {
+        let layout = TableLayout::new(table, None, created, || ids.next().unwrap_or(IndexId(0)));
+        for index in &layout.indexes {
             self.store.create_index(table.id, index.id);
         }
-        self.store.create_numbers(table.id, 1);
+        self.store.create_table_counters(table.id, 1);
         let stamp = stamp::fresh();
-        self.store.schema_mut().put_temporary(session, shape, stamp);
+        self.store
+            .schema_mut()
+            .put_temporary(session, layout, stamp);
         Ok(())
     }
 
     /// Puts rows into a table that nobody else sees. They are undone with the transaction.
-    fn fill_new(
+    fn populate_new_table(
         &mut self,
         session: SessionId,
         table: &Arc<Table>,
         rows: Vec<Row>,
-    ) -> Result<(), Halt> {
-        let mut run = Run::new(self.store.now_unrecorded());
+    ) -> Result<(), Interrupt> {
+        let mut journal = StatementJournal::new(self.store.now_unrecorded());
         let mut handler = Handler {
             store: &mut self.store,
-            run: &mut run,
+            journal: &mut journal,
             session,
             args: &[],
-            facts: Facts {
+            info: StatementInfo {
                 writes: true,
-                ..Facts::default()
+                ..StatementInfo::default()
             },
             waiting: None,
             invocation: None,
@@ -149,41 +157,41 @@ impl InnoDb {
             };
             handler
                 .insert(table, new, None, &[])
-                .map_err(|stop| halt(stop, None))?;
+                .map_err(|stop| stop_to_interrupt(stop, None))?;
         }
         Ok(())
     }
 
     /// The end of a session takes its temporary tables with it.
     pub(crate) fn drop_temporaries(&mut self, session: SessionId) {
-        let own = self.store.schema().temporaries_of(session);
+        let own = self.store.schema().temporary_tables(session);
         let own: Vec<TableId> = own.map(|(_, id)| id).collect();
         for id in own {
-            let shape = self.store.shape(id);
-            self.remove_table(&shape);
+            let layout = self.store.layout(id);
+            self.remove_table(&layout);
         }
     }
 
     /// Takes a temporary table away, and what transactions know of it.
-    pub(crate) fn remove_temporary(&mut self, session: SessionId, shape: &Rc<Shape>) {
-        let id = shape.table.id;
-        let gone: Vec<usize> = self
+    pub(crate) fn remove_temporary(&mut self, session: SessionId, layout: &Rc<TableLayout>) {
+        let id = layout.table.id;
+        let removed: Vec<usize> = self
             .store
             .trx(session)
             .undo
             .iter()
             .enumerate()
-            .filter(|(_, change)| change.place().0 == id)
+            .filter(|(_, change)| change.record_ref().0 == id)
             .map(|(at, _)| at)
             .collect();
-        if !gone.is_empty() {
-            let kept = |change: &crate::txn::trx::Undo| change.place().0 != id;
+        if !removed.is_empty() {
+            let kept = |change: &crate::txn::trx::Undo| change.record_ref().0 != id;
             self.store.trx_mut(session).undo.retain(kept);
             for savepoint in &mut self.store.session_mut(session).savepoints {
-                let changes = savepoint.changes.iter_mut();
-                changes.for_each(|n| *n -= gone.iter().filter(|at| **at < *n).count());
+                let changes = savepoint.undo_len.iter_mut();
+                changes.for_each(|n| *n -= removed.iter().filter(|at| **at < *n).count());
             }
         }
-        self.remove_table(shape);
+        self.remove_table(layout);
     }
 }

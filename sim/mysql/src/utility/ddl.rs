@@ -4,33 +4,33 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_engine::trace::Trace;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Reply, Row, Value};
+use rowlock_model::{DbError, QueryResult, Row, Value};
 
-use crate::database::InnoDb;
+use crate::database::MySql;
 use crate::errors;
 use crate::session::open_tables::new_parents;
-use crate::session::state::Told;
-use crate::session::statement::{Halt, Planned, notices};
-use crate::storage::journal::Run;
-use crate::storage::layout::{IndexId, IndexShape, Shape};
+use crate::session::state::InfoMessage;
+use crate::session::statement::{Interrupt, PlannedStatement, notices};
+use crate::storage::journal::StatementJournal;
+use crate::storage::layout::{IndexId, IndexLayout, TableLayout};
 use crate::storage::records::{Record, Version, Writer};
 use rowlock_engine::stamp;
 use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
 use rowlock_sql_mysql_sqlite::errors::cannot_drop;
 use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl};
 
-impl InnoDb {
+impl MySql {
     pub(crate) fn ddl(
         &mut self,
         session: SessionId,
         ddl: &Ddl,
-        planned: &Planned,
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
-        self.open_to_change(session, ddl, planned, run)?;
-        self.store.check_relatives(session, ddl)?;
+        planned: &PlannedStatement,
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
+        self.open_tables_for_ddl(session, ddl, planned, journal)?;
+        self.store.check_foreign_key_users(session, ddl)?;
         self.check_parents(session, ddl)?;
         if let Ddl::CreateTable {
             table,
@@ -40,60 +40,63 @@ impl InnoDb {
         } = ddl
         {
             if let Some(source) = planned.locked_for_update().first()
-                && self.store.flavour.refuses_locking_source()
+                && self.store.flavor.rejects_locking_source()
             {
                 let name = &table.name;
                 let message =
                     format!("Can't update table '{source}' while '{name}' is being created.");
                 return Err(errors::mysql(1746, "HY000", message).into());
             }
-            return self.create_from(session, table, query, *if_not_exists, run);
+            return self.create_table_as_select(session, table, query, *if_not_exists, journal);
         }
         let before = self.store.mark();
-        if let Err(error) = self.change_schema(session, ddl, &mut run.warnings) {
+        if let Err(error) = self.change_schema(session, ddl, &mut journal.warnings) {
             if !matches!(ddl, Ddl::DropTable { .. }) {
                 // It may have taken the old table away before a row did not fit into the new one.
                 self.store.undo_to(before);
             }
             return Err(error.into());
         }
-        self.follow_locked_tables(session, ddl)?;
-        if let Some(what) = ddl.rewrites_rows() {
-            self.store.world.trace.push(session, Trace::Lost(what));
+        self.update_locked_tables(session, ddl)?;
+        if let Some(reason) = ddl.rewrites_rows() {
+            self.store
+                .world
+                .trace
+                .push(session, TraceEvent::Untraced(reason));
         }
         let state = self.store.session_mut(session);
         state.row_count = 0;
-        state.told = match ddl {
-            Ddl::AlterTable { .. } => Told::NotKept,
-            Ddl::CreateIndex { .. } | Ddl::DropIndex { .. } => Told::Records {
+        state.info_message = match ddl {
+            Ddl::AlterTable { .. } => InfoMessage::NotModeled,
+            Ddl::CreateIndex { .. } | Ddl::DropIndex { .. } => InfoMessage::Records {
                 records: 0,
-                warnings: run.warnings.len(),
+                warnings: journal.warnings.len(),
             },
-            _ => Told::Nothing,
+            _ => InfoMessage::Empty,
         };
         if let Ddl::AlterTable { table, actions } = ddl
             && let [Alter::Option(name, _)] = &actions[..]
             && name.eq_ignore_ascii_case("optimize")
         {
-            return Ok(optimized(&self.store.database, &table.name));
+            return Ok(optimize_result(&self.store.database, &table.name));
         }
-        Ok(Reply {
+        Ok(QueryResult {
             affected: self.copied_rows(session, ddl),
-            notices: notices(run),
-            ..Reply::tag(planned.plan.tag)
+            notices: notices(journal),
+            ..QueryResult::tag(planned.plan.tag)
         })
     }
 
     /// The transaction that is open, or the one that would begin now, may do more than read. What
     /// `SET TRANSACTION` said of the next one does not count for a statement that is one by itself.
-    pub(crate) fn check_may_change(&self, session: SessionId) -> Result<(), DbError> {
+    pub(crate) fn check_writable(&self, session: SessionId) -> Result<(), DbError> {
         let state = self.store.session(session);
         let read_only = match state.in_transaction {
             true => state.read_only,
             false => state.settings.read_only,
         };
         match read_only {
-            true => Err(errors::read_only(self.store.flavour)),
+            true => Err(errors::read_only(self.store.flavor)),
             false => Ok(()),
         }
     }
@@ -102,7 +105,7 @@ impl InnoDb {
     fn check_parents(&self, session: SessionId, ddl: &Ddl) -> Result<(), DbError> {
         let child = match ddl {
             Ddl::CreateTable { table, .. }
-                if !table.temporary && !self.is_there(session, table) =>
+                if !table.temporary && !self.table_exists(session, table) =>
             {
                 &table.name
             }
@@ -111,7 +114,7 @@ impl InnoDb {
         };
         let is_missing =
             |parent: &Arc<str>| parent != child && self.store.schema().table(parent).is_none();
-        let checks = self.store.session(session).settings.foreign_keys;
+        let checks = self.store.session(session).settings.foreign_key_checks;
         let Some(parent) = new_parents(ddl)
             .into_iter()
             .find(is_missing)
@@ -119,7 +122,7 @@ impl InnoDb {
         else {
             return Ok(());
         };
-        Err(if self.store.flavour.is_mariadb() {
+        Err(if self.store.flavor.is_mariadb() {
             let why = "errno: 150 \"Foreign key constraint is incorrectly formed\"";
             errors::mysql(
                 1005,
@@ -147,7 +150,7 @@ impl InnoDb {
                     _ => None,
                 });
                 // MariaDB copies nothing to rename it.
-                if renamed.is_some() && actions.len() == 1 && self.store.flavour.is_mariadb() {
+                if renamed.is_some() && actions.len() == 1 && self.store.flavor.is_mariadb() {
                     return 0;
                 }
                 Some((table, renamed.unwrap_or(&table.name)))
@@ -158,15 +161,15 @@ impl InnoDb {
             } => Some((table, &table.name)),
             _ => None,
         };
-        let shape = table.and_then(|(table, name)| match table.temporary {
+        let layout = table.and_then(|(table, name)| match table.temporary {
             true => self.store.schema().temporary(session, name),
             false => self
                 .store
                 .schema()
                 .table(name)
-                .filter(|_| self.copies(session, ddl)),
+                .filter(|_| self.uses_copy_algorithm(session, ddl)),
         });
-        shape.map_or(0, |shape| self.rows_of(shape).len() as u64)
+        layout.map_or(0, |layout| self.committed_rows(layout).len() as u64)
     }
 
     fn change_schema(
@@ -194,8 +197,8 @@ impl InnoDb {
                     .iter()
                     .filter_map(|name| self.store.schema().temporary(session, name).cloned())
                     .collect();
-                for shape in &own {
-                    self.remove_temporary(session, shape);
+                for layout in &own {
+                    self.remove_temporary(session, layout);
                 }
                 let dropped = |name: &&Arc<str>| own.iter().all(|s| s.table.name != **name);
                 let rest: Vec<Arc<str>> = names.iter().filter(dropped).cloned().collect();
@@ -221,7 +224,7 @@ impl InnoDb {
             } => match table.index(name) {
                 Some(at) => self.alter(session, table, &[Alter::DropIndex(at)]),
                 None => {
-                    let error = cannot_drop(self.store.flavour.dialect(), "INDEX", name);
+                    let error = cannot_drop(self.store.flavor.dialect(), "INDEX", name);
                     if !*if_exists {
                         return Err(error);
                     }
@@ -232,8 +235,9 @@ impl InnoDb {
             Ddl::DropIndex { .. } => Err(DbError::unsupported("DROP INDEX without a table", None)),
             Ddl::AlterTable { table, actions } => self.alter(session, table, actions),
             Ddl::Truncate(table) => {
-                let checks = self.store.session(session).settings.foreign_keys && !table.temporary;
-                let children = self.store.schema().children(&table.name);
+                let checks =
+                    self.store.session(session).settings.foreign_key_checks && !table.temporary;
+                let children = self.store.schema().child_tables(&table.name);
                 if let Some((child, at)) = children
                     .iter()
                     .find(|(child, _)| checks && child.table.id != table.id)
@@ -247,10 +251,10 @@ impl InnoDb {
                     );
                     return Err(errors::mysql(1701, "42000", message));
                 }
-                let shape = self.store.shape(table.id);
-                self.remove_table(&shape);
+                let layout = self.store.layout(table.id);
+                self.remove_table(&layout);
                 let mut table = Table::clone(table);
-                table.id = self.next_table();
+                table.id = self.next_table_id();
                 match table.temporary {
                     true => self.put_temporary(session, &Arc::new(table)),
                     false => self.put_table(&Arc::new(table), None, Vec::new()),
@@ -259,7 +263,7 @@ impl InnoDb {
             Ddl::Rename(pairs) => {
                 for (table, name) in pairs {
                     // MySQL does not see temporary tables here.
-                    if table.temporary && !self.store.flavour.is_mariadb() {
+                    if table.temporary && !self.store.flavor.is_mariadb() {
                         return match self.store.schema().table(&table.name) {
                             None => Err(self.no_such_table(&table.name)),
                             Some(_) => Err(DbError::unsupported(
@@ -289,7 +293,7 @@ impl InnoDb {
                     if *if_not_exists {
                         return Ok(());
                     }
-                    return Err(exists(name));
+                    return Err(table_exists_error(name));
                 }
                 let stamp = stamp::fresh();
                 let view = Arc::new(rowlock_sql_mysql_sqlite::catalog::View::clone(view));
@@ -313,7 +317,7 @@ impl InnoDb {
             Ddl::DropView { name, if_exists } => {
                 if self.store.schema().view(name).is_none() {
                     let (code, message) =
-                        self.store.flavour.unknown_view(&self.store.database, name);
+                        self.store.flavor.unknown_view(&self.store.database, name);
                     if !if_exists {
                         return Err(errors::mysql(code, "42S02", message));
                     }
@@ -327,13 +331,13 @@ impl InnoDb {
         }
     }
 
-    pub(crate) fn next_table(&mut self) -> TableId {
+    pub(crate) fn next_table_id(&mut self) -> TableId {
         let counters = self.store.world.counters_mut();
         counters.table += 1;
         TableId(counters.table)
     }
 
-    pub(crate) fn next_index(&mut self) -> IndexId {
+    pub(crate) fn next_index_id(&mut self) -> IndexId {
         let counters = self.store.world.counters_mut();
         counters.index += 1;
         IndexId(counters.index)
@@ -346,15 +350,15 @@ impl InnoDb {
         if_not_exists: bool,
         warnings: &mut Vec<(u16, String)>,
     ) -> Result<(), DbError> {
-        if self.is_there(session, table) {
+        if self.table_exists(session, table) {
             if !if_not_exists {
-                return Err(exists(&table.name));
+                return Err(table_exists_error(&table.name));
             }
             warnings.push((1050, format!("Table '{}' already exists", table.name)));
             return Ok(());
         }
         let mut table = table.clone();
-        table.id = self.next_table();
+        table.id = self.next_table_id();
         if table.temporary {
             return self.put_temporary(session, &Arc::new(table));
         }
@@ -376,19 +380,19 @@ impl InnoDb {
             .map(|name| format!("{}.{name}", self.store.database))
             .collect();
         for name in names.iter().filter(|_| !temporary) {
-            let Some(shape) = self.store.schema().table(name).cloned() else {
+            let Some(layout) = self.store.schema().table(name).cloned() else {
                 continue;
             };
-            let checks = self.store.session(session).settings.foreign_keys;
+            let checks = self.store.session(session).settings.foreign_key_checks;
             let children = match checks {
-                true => self.store.schema().children(name),
+                true => self.store.schema().child_tables(name),
                 false => Vec::new(),
             };
             if let Some((child, at)) = children
                 .iter()
                 .find(|(c, _)| !names.contains(&c.table.name))
             {
-                if self.store.flavour.is_mariadb() {
+                if self.store.flavor.is_mariadb() {
                     let message =
                         "Cannot delete or update a parent row: a foreign key constraint fails";
                     return Err(errors::mysql(1451, "23000", message));
@@ -404,12 +408,12 @@ impl InnoDb {
                     ),
                 ));
             }
-            self.remove_table(&shape);
+            self.remove_table(&layout);
             self.store.schema_mut().remove_triggers(name);
         }
         if if_exists {
             let note = |names: String| (1051, format!("Unknown table '{names}'"));
-            match self.store.flavour.tells_missing_tables_at_once() {
+            match self.store.flavor.combines_missing_table_notes() {
                 true if missing.is_empty() => {}
                 true => warnings.push(note(missing.join(","))),
                 false => warnings.extend(missing.into_iter().map(note)),
@@ -427,37 +431,37 @@ impl InnoDb {
         ))
     }
 
-    pub(crate) fn remove_table(&mut self, shape: &Rc<Shape>) {
-        let id = shape.table.id;
+    pub(crate) fn remove_table(&mut self, layout: &Rc<TableLayout>) {
+        let id = layout.table.id;
         let server = self.store.server();
-        let mut places = server.history.iter().chain(&server.garbage);
-        if places.any(|(table, ..)| *table == id) {
+        let mut record_refs = server.history.iter().chain(&server.garbage);
+        if record_refs.any(|(table, ..)| *table == id) {
             let server = self.store.server_mut();
             server.history.retain(|(table, ..)| *table != id);
             server.garbage.retain(|(table, ..)| *table != id);
         }
-        for index in &shape.indexes {
+        for index in &layout.indexes {
             self.store.drop_index(index.id);
         }
-        self.store.drop_numbers(shape.table.id);
+        self.store.drop_table_counters(layout.table.id);
         let stamp = stamp::fresh();
-        self.store.schema_mut().remove(shape.table.id, stamp);
+        self.store.schema_mut().remove(layout.table.id, stamp);
     }
 
     /// Stores a table, with its rows if it had some.
     pub(crate) fn put_table(
         &mut self,
         table: &Arc<Table>,
-        old: Option<&Shape>,
+        old: Option<&TableLayout>,
         rows: Vec<(Row, u64)>,
     ) -> Result<(), DbError> {
         // A snapshot that exists already is older than the index.
         let created = self.store.world.counters().commit + 1;
         let mut fresh: Vec<IndexId> = Vec::new();
         let count = table.indexes.len() + 1;
-        let ids: Vec<IndexId> = (0..count).map(|_| self.next_index()).collect();
+        let ids: Vec<IndexId> = (0..count).map(|_| self.next_index_id()).collect();
         let mut ids = ids.into_iter();
-        let shape = Shape::new(table, old, created, || {
+        let layout = TableLayout::new(table, old, created, || {
             let id = ids.next().unwrap_or(IndexId(0));
             fresh.push(id);
             id
@@ -472,37 +476,37 @@ impl InnoDb {
                 let number = |(row, _): &(Row, u64)| row[column].as_int();
                 rows.iter().filter_map(number).max().unwrap_or(0) + 1
             });
-            self.store.create_numbers(table.id, next);
+            self.store.create_table_counters(table.id, next);
         }
         for (row, number) in &rows {
-            for index in shape.indexes.iter().filter(|i| fresh.contains(&i.id)) {
-                self.fill(&shape, index, row, *number)?;
+            for index in layout.indexes.iter().filter(|i| fresh.contains(&i.id)) {
+                self.insert_index_record(&layout, index, row, *number)?;
             }
         }
         let stamp = stamp::fresh();
-        self.store.schema_mut().put(shape, stamp);
+        self.store.schema_mut().put(layout, stamp);
         Ok(())
     }
 
-    pub(crate) fn fill(
+    pub(crate) fn insert_index_record(
         &mut self,
-        shape: &Shape,
-        index: &IndexShape,
+        layout: &TableLayout,
+        index: &IndexLayout,
         row: &Row,
         number: u64,
     ) -> Result<(), DbError> {
-        let key = shape.key(index, row);
-        let clustered = shape.is_clustered(index);
-        let declared = index.declared_parts(&key);
-        if index.unique && !declared.iter().any(crate::storage::key::Part::is_null) {
+        let key = layout.key(index, row);
+        let clustered = layout.is_clustered(index);
+        let declared = index.declared_fields(&key);
+        if index.unique && !declared.iter().any(crate::storage::key::KeyField::is_null) {
             let first = crate::storage::key::Key(declared.into());
             let found = self.store.records(index.id).iter_from(&first).next();
             if found.is_some_and(|(key, _)| key.starts_with(declared)) {
-                let at = shape.indexes.iter().position(|i| i.id == index.id);
-                let text = self.store.key_text(shape, at.unwrap_or(0), row);
-                let name = &shape.table.name;
+                let at = layout.indexes.iter().position(|i| i.id == index.id);
+                let text = self.store.key_text(layout, at.unwrap_or(0), row);
+                let name = &layout.table.name;
                 return Err(errors::duplicate(
-                    self.store.flavour,
+                    self.store.flavor,
                     name,
                     &index.name,
                     &text,
@@ -514,13 +518,13 @@ impl InnoDb {
                 row: if clustered {
                     row.clone()
                 } else {
-                    shape.shown(index, row).into()
+                    layout.index_values(index, row).into()
                 },
                 deleted: false,
                 writer: Writer::Committed(number),
             },
             older: Vec::new(),
-            row_key: (!clustered).then(|| shape.key(shape.clustered(), row)),
+            row_key: (!clustered).then(|| layout.key(layout.clustered(), row)),
         };
         self.store.put_record(index.id, key, record);
         Ok(())
@@ -528,8 +532,8 @@ impl InnoDb {
 
     /// The committed rows of a table with their commit numbers. Nobody changes them: the table is
     /// locked exclusively.
-    pub(crate) fn rows_of(&self, shape: &Shape) -> Vec<(Row, u64)> {
-        let records = self.store.records(shape.clustered().id);
+    pub(crate) fn committed_rows(&self, layout: &TableLayout) -> Vec<(Row, u64)> {
+        let records = self.store.records(layout.clustered().id);
         let rows = records.iter().filter(|(_, r)| !r.newest.deleted);
         let row = |(_, record): (&crate::storage::key::Key, &Record)| {
             let number = match record.newest.writer {
@@ -580,7 +584,7 @@ pub(crate) fn add_foreign_key_indexes(table: &mut Table) {
 }
 
 /// The answer to `OPTIMIZE TABLE`, which InnoDB carries out by building the table anew.
-fn optimized(database: &str, table: &str) -> Reply {
+fn optimize_result(database: &str, table: &str) -> QueryResult {
     let row = |kind: &str, text: &str| {
         vec![
             Value::text(format!("{database}.{table}")),
@@ -590,13 +594,13 @@ fn optimized(database: &str, table: &str) -> Reply {
         ]
     };
     const NOTE: &str = "Table does not support optimize, doing recreate + analyze instead";
-    super::show::reply(
+    super::show::text_result(
         &["Table", "Op", "Msg_type", "Msg_text"],
         vec![row("note", NOTE), row("status", "OK")],
     )
 }
 
 /// 1050.
-pub(crate) fn exists(name: &str) -> DbError {
+pub(crate) fn table_exists_error(name: &str) -> DbError {
     errors::mysql(1050, "42S01", format!("Table '{name}' already exists"))
 }

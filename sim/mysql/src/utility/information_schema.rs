@@ -9,11 +9,11 @@ use std::sync::Arc;
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
-use super::show::{extra, key_of, type_text};
-use crate::flavor::Flavour;
-use crate::storage::layout::Shape;
+use super::show::{describe_extra, describe_key, type_text};
+use crate::flavor::Flavor;
+use crate::storage::layout::TableLayout;
 use crate::storage::store::Store;
-use rowlock_sql_mysql_sqlite::catalog::{Index, KeyPart, Reference, Table, VirtualTable};
+use rowlock_sql_mysql_sqlite::catalog::{Index, KeyPart, ReferentialAction, Table, VirtualTable};
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 const TEXT: DeclaredType = DeclaredType::Varchar(64);
@@ -24,17 +24,17 @@ const NUMBER: DeclaredType = DeclaredType::Int {
 };
 
 /// One of these tables.
-struct Described {
+struct TableDefinition {
     name: &'static str,
     columns: &'static [(&'static str, DeclaredType)],
     /// Columns that the server has besides; what is in them is not kept.
-    unknown: &'static [&'static str],
+    unmodeled_columns: &'static [&'static str],
     /// The column that names the database.
-    database: usize,
+    database_column: usize,
 }
 
-const ALL: [Described; 6] = [
-    Described {
+const ALL: [TableDefinition; 6] = [
+    TableDefinition {
         name: "tables",
         columns: &[
             ("TABLE_CATALOG", TEXT),
@@ -44,7 +44,7 @@ const ALL: [Described; 6] = [
             ("ENGINE", TEXT),
             ("TABLE_COLLATION", TEXT),
         ],
-        unknown: &[
+        unmodeled_columns: &[
             "VERSION",
             "ROW_FORMAT",
             "TABLE_ROWS",
@@ -63,9 +63,9 @@ const ALL: [Described; 6] = [
             "MAX_INDEX_LENGTH",
             "TEMPORARY",
         ],
-        database: 1,
+        database_column: 1,
     },
-    Described {
+    TableDefinition {
         name: "columns",
         columns: &[
             ("TABLE_CATALOG", TEXT),
@@ -86,7 +86,7 @@ const ALL: [Described; 6] = [
             ("EXTRA", TEXT),
             ("COLUMN_COMMENT", LONG_TEXT),
         ],
-        unknown: &[
+        unmodeled_columns: &[
             "COLUMN_DEFAULT",
             "CHARACTER_OCTET_LENGTH",
             "PRIVILEGES",
@@ -94,9 +94,9 @@ const ALL: [Described; 6] = [
             "GENERATION_EXPRESSION",
             "SRS_ID",
         ],
-        database: 1,
+        database_column: 1,
     },
-    Described {
+    TableDefinition {
         name: "statistics",
         columns: &[
             ("TABLE_CATALOG", TEXT),
@@ -112,7 +112,7 @@ const ALL: [Described; 6] = [
             ("NULLABLE", TEXT),
             ("INDEX_TYPE", TEXT),
         ],
-        unknown: &[
+        unmodeled_columns: &[
             "CARDINALITY",
             "PACKED",
             "COMMENT",
@@ -121,9 +121,9 @@ const ALL: [Described; 6] = [
             "EXPRESSION",
             "IGNORED",
         ],
-        database: 1,
+        database_column: 1,
     },
-    Described {
+    TableDefinition {
         name: "key_column_usage",
         columns: &[
             ("CONSTRAINT_CATALOG", TEXT),
@@ -138,10 +138,10 @@ const ALL: [Described; 6] = [
             ("REFERENCED_TABLE_NAME", TEXT),
             ("REFERENCED_COLUMN_NAME", TEXT),
         ],
-        unknown: &["POSITION_IN_UNIQUE_CONSTRAINT"],
-        database: 4,
+        unmodeled_columns: &["POSITION_IN_UNIQUE_CONSTRAINT"],
+        database_column: 4,
     },
-    Described {
+    TableDefinition {
         name: "table_constraints",
         columns: &[
             ("CONSTRAINT_CATALOG", TEXT),
@@ -151,10 +151,10 @@ const ALL: [Described; 6] = [
             ("TABLE_NAME", TEXT),
             ("CONSTRAINT_TYPE", TEXT),
         ],
-        unknown: &["ENFORCED"],
-        database: 3,
+        unmodeled_columns: &["ENFORCED"],
+        database_column: 3,
     },
-    Described {
+    TableDefinition {
         name: "referential_constraints",
         columns: &[
             ("CONSTRAINT_CATALOG", TEXT),
@@ -165,33 +165,33 @@ const ALL: [Described; 6] = [
             ("TABLE_NAME", TEXT),
             ("REFERENCED_TABLE_NAME", TEXT),
         ],
-        unknown: &[
+        unmodeled_columns: &[
             "UNIQUE_CONSTRAINT_CATALOG",
             "UNIQUE_CONSTRAINT_SCHEMA",
             "UNIQUE_CONSTRAINT_NAME",
             "MATCH_OPTION",
         ],
-        database: 1,
+        database_column: 1,
     },
 ];
 
 /// The table called so; `name` is in lower case.
-pub(crate) fn find(flavour: Flavour, name: &str) -> Option<VirtualTable> {
-    let found = ALL.iter().find(|described| described.name == name)?;
+pub(crate) fn find(flavor: Flavor, name: &str) -> Option<VirtualTable> {
+    let found = ALL.iter().find(|definition| definition.name == name)?;
     let column = |(name, ty): &(&str, DeclaredType)| ((*name).into(), ty.clone());
     Some(VirtualTable {
         name: format!("information_schema.{name}").into(),
         columns: found.columns.iter().map(column).collect(),
-        unknown: found.unknown,
-        of_database: Some(found.database),
-        names_columns: !flavour.is_mariadb(),
+        unsupported_columns: found.unmodeled_columns,
+        database_column: Some(found.database_column),
+        uses_declared_names: !flavor.is_mariadb(),
     })
 }
 
 /// The rows of one of them, by its whole name; `None` if it is none of them.
 pub(crate) fn rows(store: &Store, session: SessionId, name: &str) -> Option<Vec<Vec<Value>>> {
     let name = name.strip_prefix("information_schema.")?;
-    ALL.iter().find(|described| described.name == name)?;
+    ALL.iter().find(|definition| definition.name == name)?;
     if name == "tables" {
         return Some(tables(store, session));
     }
@@ -202,8 +202,8 @@ pub(crate) fn rows(store: &Store, session: SessionId, name: &str) -> Option<Vec<
         "table_constraints" => constraints,
         _ => references,
     };
-    let shapes = store.schema().by_name();
-    Some(shapes.flat_map(|shape| rows_of(store, shape)).collect())
+    let layouts = store.schema().tables_by_name();
+    Some(layouts.flat_map(|layout| rows_of(store, layout)).collect())
 }
 
 fn text(text: impl Into<Arc<str>>) -> Value {
@@ -216,7 +216,7 @@ fn number(number: usize) -> Value {
 
 fn tables(store: &Store, session: SessionId) -> Vec<Vec<Value>> {
     let row = |name: Arc<str>| {
-        let table = store.schema().table(&name).map(|shape| &shape.table);
+        let table = store.schema().table(&name).map(|layout| &layout.table);
         let collation = table.map_or(Value::Null, |table| text(table.collation.name()));
         vec![
             text("def"),
@@ -233,9 +233,9 @@ fn tables(store: &Store, session: SessionId) -> Vec<Vec<Value>> {
     };
     let names = store.schema().relation_names();
     let mut rows: Vec<Vec<Value>> = names.into_iter().map(row).collect();
-    if store.flavour.lists_temporary_tables() {
-        for (_, id) in store.schema().temporaries_of(session) {
-            let table = &store.shape(id).table;
+    if store.flavor.lists_temporary_tables() {
+        for (_, id) in store.schema().temporary_tables(session) {
+            let table = &store.layout(id).table;
             rows.push(vec![
                 text("def"),
                 Value::Text(store.database.clone()),
@@ -249,10 +249,10 @@ fn tables(store: &Store, session: SessionId) -> Vec<Vec<Value>> {
     rows
 }
 
-fn columns(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
-    let table = &shape.table;
+fn columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
+    let table = &layout.table;
     let row = |(at, column): (usize, &rowlock_sql_mysql_sqlite::catalog::Column)| {
-        let measures = Measures::of(&column.ty);
+        let attributes = TypeAttributes::from_type(&column.ty);
         let has_set = matches!(
             column.ty,
             DeclaredType::Char(_)
@@ -272,17 +272,17 @@ fn columns(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
             } else {
                 "YES"
             }),
-            text(measures.name),
-            measures.characters,
-            measures.precision,
-            measures.scale,
-            measures.fraction,
+            text(attributes.name),
+            attributes.characters,
+            attributes.precision,
+            attributes.scale,
+            attributes.fraction,
             of_text(column.collation.charset()),
             of_text(column.collation.name()),
-            text(key_of(table, at)),
+            text(describe_key(table, at)),
             // Not known of some integers that a query made, and NULL then.
-            type_text(store.flavour, column).map_or(Value::Null, text),
-            extra(store.flavour, column).map_or(Value::Null, text),
+            type_text(store.flavor, column).map_or(Value::Null, text),
+            describe_extra(store.flavor, column).map_or(Value::Null, text),
             text(column.comment.as_deref().unwrap_or("")),
         ]
     };
@@ -290,7 +290,7 @@ fn columns(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
 }
 
 /// What is told of a type.
-struct Measures {
+struct TypeAttributes {
     name: String,
     characters: Value,
     precision: Value,
@@ -298,9 +298,9 @@ struct Measures {
     fraction: Value,
 }
 
-impl Measures {
-    fn of(ty: &DeclaredType) -> Measures {
-        let mut measures = Measures {
+impl TypeAttributes {
+    fn from_type(ty: &DeclaredType) -> TypeAttributes {
+        let mut attributes = TypeAttributes {
             name: ty.name().trim_end_matches(" unsigned").to_owned(),
             characters: Value::Null,
             precision: Value::Null,
@@ -310,7 +310,7 @@ impl Measures {
         let int = |n: u32| Value::Int(i64::from(n));
         match ty {
             DeclaredType::Int { bytes, unsigned } => {
-                measures.precision = int(match (bytes, unsigned) {
+                attributes.precision = int(match (bytes, unsigned) {
                     (1, _) => 3,
                     (2, _) => 5,
                     (3, _) => 7,
@@ -318,52 +318,52 @@ impl Measures {
                     (_, false) => 19,
                     (_, true) => 20,
                 });
-                measures.scale = int(0);
+                attributes.scale = int(0);
             }
             DeclaredType::Decimal {
                 precision, scale, ..
             } => {
-                measures.precision = int(u32::from(*precision));
-                measures.scale = int(u32::from(*scale));
+                attributes.precision = int(u32::from(*precision));
+                attributes.scale = int(u32::from(*scale));
             }
-            DeclaredType::Float => measures.precision = int(12),
-            DeclaredType::Double => measures.precision = int(22),
-            DeclaredType::Bit(bits) => measures.precision = int(u32::from(*bits)),
+            DeclaredType::Float => attributes.precision = int(12),
+            DeclaredType::Double => attributes.precision = int(22),
+            DeclaredType::Bit(bits) => attributes.precision = int(u32::from(*bits)),
             DeclaredType::Char(n)
             | DeclaredType::Varchar(n)
             | DeclaredType::Text(n)
             | DeclaredType::Binary(n)
             | DeclaredType::Varbinary(n)
-            | DeclaredType::Blob(n) => measures.characters = int(*n),
+            | DeclaredType::Blob(n) => attributes.characters = int(*n),
             DeclaredType::Enum(labels) => {
                 let longest = labels.iter().map(|label| label.chars().count()).max();
-                measures.characters = number(longest.unwrap_or(0));
+                attributes.characters = number(longest.unwrap_or(0));
             }
             DeclaredType::Time(fsp)
             | DeclaredType::DateTime(fsp)
             | DeclaredType::Timestamp(fsp) => {
-                measures.fraction = int(u32::from(*fsp));
+                attributes.fraction = int(u32::from(*fsp));
             }
             DeclaredType::Date
             | DeclaredType::Year
             | DeclaredType::Json
             | DeclaredType::Sqlite { .. } => {}
         }
-        measures
+        attributes
     }
 }
 
 /// The indexes of a table in the order in which the server lists them: the primary key, unique ones, others.
-fn listed(table: &Table) -> Vec<&Index> {
+fn indexes_in_listing_order(table: &Table) -> Vec<&Index> {
     let mut indexes: Vec<&Index> = table.indexes.iter().collect();
     indexes.sort_by_key(|index| (!index.primary, !index.unique));
     indexes
 }
 
-fn statistics(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
-    let table = &shape.table;
+fn statistics(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
+    let table = &layout.table;
     let mut rows = Vec::new();
-    for index in listed(table) {
+    for index in indexes_in_listing_order(table) {
         for (at, key) in index.keys.iter().enumerate() {
             let KeyPart::Column(column) = key.part else {
                 continue;
@@ -389,8 +389,8 @@ fn statistics(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
     rows
 }
 
-fn key_columns(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
-    let table = &shape.table;
+fn key_columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
+    let table = &layout.table;
     let database = || Value::Text(store.database.clone());
     let row =
         |name: &Arc<str>, at: usize, column: usize, parent: Option<(&Arc<str>, &Arc<str>)>| {
@@ -409,7 +409,10 @@ fn key_columns(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
             ]
         };
     let mut rows = Vec::new();
-    for index in listed(table).into_iter().filter(|index| index.unique) {
+    for index in indexes_in_listing_order(table)
+        .into_iter()
+        .filter(|index| index.unique)
+    {
         for (at, key) in index.keys.iter().enumerate() {
             rows.extend(
                 key.column()
@@ -425,8 +428,8 @@ fn key_columns(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
     rows
 }
 
-fn constraints(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
-    let table = &shape.table;
+fn constraints(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
+    let table = &layout.table;
     let row = |name: Value, kind: &str| {
         vec![
             text("def"),
@@ -437,7 +440,9 @@ fn constraints(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
             text(kind),
         ]
     };
-    let keys = listed(table).into_iter().filter(|index| index.unique);
+    let keys = indexes_in_listing_order(table)
+        .into_iter()
+        .filter(|index| index.unique);
     let keys = keys.map(|index| {
         let kind = if index.primary {
             "PRIMARY KEY"
@@ -454,21 +459,21 @@ fn constraints(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
         let name = check.name.as_deref().unwrap_or_default();
         row(text(name.strip_prefix(&own).unwrap_or(name)), "CHECK")
     });
-    let documents = table.columns.iter().filter(|column| column.is_document);
+    let documents = table.columns.iter().filter(|column| column.is_json);
     let documents = documents.map(|column| row(Value::Text(column.name.clone()), "CHECK"));
     keys.chain(foreign).chain(checks).chain(documents).collect()
 }
 
-fn references(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
-    let rule = |rule: Reference| {
+fn references(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
+    let rule = |rule: ReferentialAction| {
         text(match rule {
             // MariaDB takes the two for one.
-            Reference::NoAction if store.flavour.is_mariadb() => "RESTRICT",
-            Reference::NoAction => "NO ACTION",
-            Reference::Restrict => "RESTRICT",
-            Reference::Cascade => "CASCADE",
-            Reference::SetNull => "SET NULL",
-            Reference::SetDefault => "SET DEFAULT",
+            ReferentialAction::NoAction if store.flavor.is_mariadb() => "RESTRICT",
+            ReferentialAction::NoAction => "NO ACTION",
+            ReferentialAction::Restrict => "RESTRICT",
+            ReferentialAction::Cascade => "CASCADE",
+            ReferentialAction::SetNull => "SET NULL",
+            ReferentialAction::SetDefault => "SET DEFAULT",
         })
     };
     let row = |key: &rowlock_sql_mysql_sqlite::catalog::ForeignKey| {
@@ -478,9 +483,9 @@ fn references(store: &Store, shape: &Rc<Shape>) -> Vec<Vec<Value>> {
             Value::Text(key.name.clone()),
             rule(key.on_update),
             rule(key.on_delete),
-            Value::Text(shape.table.name.clone()),
+            Value::Text(layout.table.name.clone()),
             Value::Text(key.parent.clone()),
         ]
     };
-    shape.table.foreign_keys.iter().map(row).collect()
+    layout.table.foreign_keys.iter().map(row).collect()
 }

@@ -10,10 +10,10 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Row, Value};
 
 use crate::exec::functions::connection_id;
-use crate::flavor::Flavour;
+use crate::flavor::Flavor;
 use crate::lock::RecordLock;
 use crate::lock::mdl::kind_and_name;
-use crate::session::state::Waiting;
+use crate::session::state::WaitReason;
 use crate::storage::key::Pos;
 use crate::storage::store::Store;
 use rowlock_engine::server_ids;
@@ -25,7 +25,7 @@ const NUMBER: DeclaredType = DeclaredType::Int {
     bytes: 8,
     unsigned: true,
 };
-const MOMENT: DeclaredType = DeclaredType::DateTime(0);
+const DATETIME: DeclaredType = DeclaredType::DateTime(0);
 
 type Columns = &'static [(&'static str, DeclaredType)];
 
@@ -77,9 +77,9 @@ const THREADS: Columns = &[("THREAD_ID", NUMBER), ("PROCESSLIST_ID", NUMBER)];
 const INNODB_TRX: Columns = &[
     ("trx_id", NUMBER),
     ("trx_state", TEXT),
-    ("trx_started", MOMENT),
+    ("trx_started", DATETIME),
     ("trx_requested_lock_id", TEXT),
-    ("trx_wait_started", MOMENT),
+    ("trx_wait_started", DATETIME),
     ("trx_weight", NUMBER),
     ("trx_mysql_thread_id", NUMBER),
     ("trx_query", TEXT),
@@ -185,8 +185,8 @@ const SCHEMATA: Columns = &[
 ];
 
 /// The columns of the view called so, if the server has it.
-fn columns(flavour: Flavour, schema: &str, name: &str) -> Option<Columns> {
-    let mysql = !flavour.is_mariadb();
+fn columns(flavor: Flavor, schema: &str, name: &str) -> Option<Columns> {
+    let mysql = !flavor.is_mariadb();
     match (schema, name) {
         ("performance_schema", "data_locks") if mysql => Some(DATA_LOCKS),
         ("performance_schema", "data_lock_waits") if mysql => Some(DATA_LOCK_WAITS),
@@ -202,22 +202,22 @@ fn columns(flavour: Flavour, schema: &str, name: &str) -> Option<Columns> {
 }
 
 /// The view called so.
-pub fn find(flavour: Flavour, schema: &str, name: &str) -> Option<Arc<VirtualTable>> {
+pub fn find(flavor: Flavor, schema: &str, name: &str) -> Option<Arc<VirtualTable>> {
     let schema = schema.to_ascii_lowercase();
     let name = name.to_ascii_lowercase();
     if schema == "information_schema"
-        && let Some(described) = super::information_schema::find(flavour, &name)
+        && let Some(described) = super::information_schema::find(flavor, &name)
     {
         return Some(Arc::new(described));
     }
-    let columns = columns(flavour, &schema, &name)?.iter();
+    let columns = columns(flavor, &schema, &name)?.iter();
     let columns =
-        columns.filter(|(name, _)| !flavour.is_mariadb() || !NOT_IN_MARIADB.contains(name));
+        columns.filter(|(name, _)| !flavor.is_mariadb() || !NOT_IN_MARIADB.contains(name));
     let column = |(name, ty): &(&str, DeclaredType)| ((*name).into(), ty.clone());
     Some(Arc::new(VirtualTable {
         name: format!("{schema}.{name}").into(),
         columns: columns.map(column).collect(),
-        names_columns: name == "schemata" && !flavour.is_mariadb(),
+        uses_declared_names: name == "schemata" && !flavor.is_mariadb(),
         ..VirtualTable::default()
     }))
 }
@@ -266,14 +266,17 @@ pub struct Reader<'r> {
 ///
 /// # Errors
 /// `unsupported` for views whose types are not kept as the server spells them.
-pub(crate) fn described(flavour: Flavour, view: &VirtualTable) -> Result<Vec<Vec<Value>>, DbError> {
+pub(crate) fn describe_rows(
+    flavor: Flavor,
+    view: &VirtualTable,
+) -> Result<Vec<Vec<Value>>, DbError> {
     if &*view.name != "information_schema.innodb_trx" {
-        let what = format!("DESCRIBE {}", view.name);
-        return Err(DbError::unsupported(what, None));
+        let feature = format!("DESCRIBE {}", view.name);
+        return Err(DbError::unsupported(feature, None));
     }
     let mut rows = Vec::new();
     for ((name, _), (mysql, mariadb, nullable)) in INNODB_TRX.iter().zip(INNODB_TRX_TYPES) {
-        let (ty, default) = match flavour.is_mariadb() {
+        let (ty, default) = match flavor.is_mariadb() {
             true => (mariadb, Value::Null),
             false => (mysql, text("")),
         };
@@ -302,9 +305,9 @@ pub fn rows(
     table: &VirtualTable,
     reader: Reader<'_>,
 ) -> Result<Vec<Row>, DbError> {
-    uncommitted::see();
+    uncommitted::mark_observed();
     // Whoever may come here has been noticed by its text: every step writes what is seen here.
-    debug_assert!(store.shows_views, "{} is looked at", table.name);
+    debug_assert!(store.views_observed, "{} is looked at", table.name);
     let rows = match &*table.name {
         "performance_schema.data_locks" => data_locks(store),
         "performance_schema.data_lock_waits" => lock_waits(store, true),
@@ -360,7 +363,7 @@ fn lock_waits(store: &Store, mysql: bool) -> Vec<Vec<Value>> {
     let mut rows = Vec::new();
     let id = |session: SessionId| text(format!("{}:wait", session.0 as u32 + 1_000));
     for waiter in store.sessions() {
-        for blocker in store.shown_blockers(waiter) {
+        for blocker in store.reported_blockers(waiter) {
             rows.push(if mysql {
                 let number = Value::Int(0);
                 vec![
@@ -423,17 +426,17 @@ fn level_text(level: Isolation) -> String {
 }
 
 /// The statement of a session that runs one, or waits in one.
-fn statement_of(store: &Store, session: SessionId, reader: Reader<'_>) -> Option<Arc<str>> {
+fn current_statement(store: &Store, session: SessionId, reader: Reader<'_>) -> Option<Arc<str>> {
     if session == reader.session {
         return Some(Arc::clone(reader.text));
     }
-    let flight = store.session(session).flight.as_ref()?;
-    let runs = !matches!(flight.waiting, Waiting::Nothing(_));
-    runs.then(|| Arc::clone(&flight.text))
+    let pending = store.session(session).pending.as_ref()?;
+    let runs = !matches!(pending.waiting, WaitReason::Aborted(_));
+    runs.then(|| Arc::clone(&pending.text))
 }
 
 /// What a transaction that waits is doing (`trx_operation_state`).
-fn operation(statement: Option<&Arc<str>>) -> &'static str {
+fn operation_state(statement: Option<&Arc<str>>) -> &'static str {
     let word = statement.and_then(|text| text.split_whitespace().next());
     match word.map(str::to_ascii_lowercase).as_deref() {
         Some("insert" | "replace") => "inserting",
@@ -454,9 +457,9 @@ fn transactions(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
         let waits = trx.wait.as_ref().is_some_and(|w| !w.granted);
         let number = |n: usize| Value::Int(n as i64);
         let settings = &store.session(session).settings;
-        let query = statement_of(store, session, reader);
-        let state = match (waits, store.flavour.is_mariadb()) {
-            (true, _) => text(operation(query.as_ref())),
+        let query = current_statement(store, session, reader);
+        let state = match (waits, store.flavor.is_mariadb()) {
+            (true, _) => text(operation_state(query.as_ref())),
             (false, true) => text(""),
             (false, false) => Value::Null,
         };
@@ -476,7 +479,7 @@ fn transactions(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
             state,
             number(if waits { 1 } else { 0 }),
             number(trx.tables.len()),
-            number(store.lock_structs(session)),
+            number(store.lock_struct_count(session)),
             // How much memory the lists of locks take is the server's matter.
             Value::Int(1_128),
             number(locks.iter().filter(|l| l.index.is_some()).count()),
@@ -484,20 +487,20 @@ fn transactions(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
             Value::Int(0),
             text(level_text(trx.level)),
             Value::Int(i64::from(unique_checks(settings))),
-            Value::Int(i64::from(settings.foreign_keys)),
+            Value::Int(i64::from(settings.foreign_key_checks)),
             Value::Null,
         ]);
         let row = rows.last_mut().expect("just pushed");
-        if !store.flavour.is_mariadb() {
+        if !store.flavor.is_mariadb() {
             row.extend([Value::Int(0), Value::Int(0)]);
         }
-        let alone = !store.session(session).in_transaction && settings.autocommit;
+        let is_autocommit = !store.session(session).in_transaction && settings.autocommit;
         row.push(Value::Int(i64::from(store.session(session).read_only)));
-        row.push(Value::Int(i64::from(alone)));
-        if !store.flavour.is_mariadb() {
+        row.push(Value::Int(i64::from(is_autocommit)));
+        if !store.flavor.is_mariadb() {
             // How many wait for it, and itself, while it waits.
             row.push(match waits {
-                true => Value::Int(store.waiters_of(session) as i64 + 1),
+                true => Value::Int(store.transitive_waiter_count(session) as i64 + 1),
                 false => Value::Null,
             });
         }
@@ -517,19 +520,19 @@ fn contended_locks(store: &Store) -> Vec<Vec<Value>> {
         let Some(wait) = store.trx(waiter).wait.clone().filter(|w| !w.granted) else {
             continue;
         };
-        let shape = store.shape(wait.table);
-        let Some(index) = shape.indexes.iter().find(|i| i.id == wait.index) else {
+        let layout = store.layout(wait.table);
+        let Some(index) = layout.indexes.iter().find(|i| i.id == wait.index) else {
             continue;
         };
-        let blockers = store.shown_blockers(waiter);
-        for lock in store.record_locks(wait.index).at(&wait.pos) {
+        let blockers = store.reported_blockers(waiter);
+        for lock in store.record_locks(wait.index).queue(&wait.pos) {
             let RecordLock { owner, .. } = *lock;
             let concerned = owner == waiter || blockers.contains(&owner);
-            let place = (owner, wait.pos.clone());
-            if !concerned || listed.contains(&place) {
+            let listing_key = (owner, wait.pos.clone());
+            if !concerned || listed.contains(&listing_key) {
                 continue;
             }
-            listed.push(place);
+            listed.push(listing_key);
             let shown = crate::lock::mode_name(lock, wait.pos.is_supremum());
             let data = store
                 .listed_locks(owner)
@@ -540,7 +543,7 @@ fn contended_locks(store: &Store) -> Vec<Vec<Value>> {
                 trx_id(owner),
                 text(shown),
                 text("RECORD"),
-                text(format!("`{}`.`{}`", store.database, shape.table.name)),
+                text(format!("`{}`.`{}`", store.database, layout.table.name)),
                 text(index.name.to_string()),
                 Value::Int(0),
                 Value::Int(0),
@@ -557,20 +560,20 @@ pub(crate) fn processes(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
     let mut rows = Vec::new();
     for session in store.sessions() {
         let state = store.session(session);
-        if state.gone.is_some() {
+        if state.closed_error.is_some() {
             continue;
         }
-        let (command, stage) = match state.flight.as_ref().map(|f| &f.waiting) {
-            None if session == reader.session => ("Query", store.flavour.reading_stage()),
+        let (command, stage) = match state.pending.as_ref().map(|f| &f.waiting) {
+            None if session == reader.session => ("Query", store.flavor.reading_stage()),
             None => ("Sleep", ""),
-            Some(Waiting::Metadata) => ("Query", metadata_stage(store, session)),
-            Some(Waiting::Flush) => ("Query", "Waiting for table flush"),
-            Some(Waiting::UserLock) => ("Query", "User lock"),
-            Some(Waiting::Sleep) => ("Query", "User sleep"),
-            Some(Waiting::Nothing(_)) => ("Sleep", ""),
-            Some(Waiting::Row | Waiting::Pause(_)) => {
-                let statement = statement_of(store, session, reader);
-                ("Query", row_stage(store.flavour, statement.as_deref()))
+            Some(WaitReason::Metadata) => ("Query", metadata_stage(store, session)),
+            Some(WaitReason::Flush) => ("Query", "Waiting for table flush"),
+            Some(WaitReason::UserLock) => ("Query", "User lock"),
+            Some(WaitReason::Sleep) => ("Query", "User sleep"),
+            Some(WaitReason::Aborted(_)) => ("Sleep", ""),
+            Some(WaitReason::Row | WaitReason::Pause(_)) => {
+                let statement = current_statement(store, session, reader);
+                ("Query", row_stage(store.flavor, statement.as_deref()))
             }
         };
         rows.push(vec![
@@ -581,7 +584,7 @@ pub(crate) fn processes(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
             text(command),
             Value::Int(0),
             text(stage),
-            statement_of(store, session, reader).map_or(Value::Null, Value::Text),
+            current_statement(store, session, reader).map_or(Value::Null, Value::Text),
         ]);
     }
     rows
@@ -591,7 +594,7 @@ pub(crate) fn processes(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
 fn metadata_stage(store: &Store, session: SessionId) -> &'static str {
     let wait = store.metadata_wait(session);
     match wait.as_ref().map(|(name, _)| kind_and_name(name).0) {
-        Some("GLOBAL" | "COMMIT") if store.flavour.is_mariadb() => "Waiting for backup lock",
+        Some("GLOBAL" | "COMMIT") if store.flavor.is_mariadb() => "Waiting for backup lock",
         Some("GLOBAL") => "Waiting for global read lock",
         Some("COMMIT") => "Waiting for commit lock",
         Some("PROCEDURE") => "Waiting for stored procedure metadata lock",
@@ -601,18 +604,18 @@ fn metadata_stage(store: &Store, session: SessionId) -> &'static str {
 }
 
 /// What a statement that waits for a row is said to be doing.
-fn row_stage(flavour: Flavour, statement: Option<&str>) -> &'static str {
+fn row_stage(flavor: Flavor, statement: Option<&str>) -> &'static str {
     let word = statement.and_then(|text| text.split_whitespace().next());
     match word.map(str::to_ascii_lowercase).as_deref() {
-        Some("insert" | "replace") => flavour.inserting_stage(),
-        Some("update") => flavour.updating_stage(),
-        Some("delete") => flavour.deleting_stage(),
-        _ => flavour.locking_read_stage(),
+        Some("insert" | "replace") => flavor.inserting_stage(),
+        Some("update") => flavor.updating_stage(),
+        Some("delete") => flavor.deleting_stage(),
+        _ => flavor.locking_read_stage(),
     }
 }
 
 fn schemata(store: &Store) -> Vec<Vec<Value>> {
-    let mariadb = store.flavour.is_mariadb();
+    let mariadb = store.flavor.is_mariadb();
     let row = |name: &str, charset: &str, collation: &str| {
         vec![
             text("def"),

@@ -4,26 +4,26 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Reply, Value};
+use rowlock_model::{DbError, QueryResult, Value};
 
-use crate::database::{InnoDb, shows_views};
+use crate::database::{MySql, may_observe_sessions};
 use crate::errors;
-use crate::session::statement::{Halt, Parsed};
-use crate::storage::journal::Run;
+use crate::session::statement::{Interrupt, ParsedStatement};
+use crate::storage::journal::StatementJournal;
 use rowlock_sql_mysql_sqlite::errors::syntax;
 use rowlock_sql_mysql_sqlite::parse::ast::{self, Control, Node, Statement};
 
-impl InnoDb {
+impl MySql {
     /// `PREPARE name FROM text`. What was prepared under that name before is gone, even if this fails.
     pub(crate) fn prepare_text(
         &mut self,
         session: SessionId,
         (name, from): (&ast::Ident, &Node),
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
-        let text = self.dynamic_text(session, from, parsed, args, run)?;
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
+        let text = self.dynamic_text(session, from, parsed, args, journal)?;
         let name: Arc<str> = name.name.to_lowercase().into();
         let state = self.store.session_mut(session);
         Rc::make_mut(&mut state.prepared).remove(&name);
@@ -38,16 +38,16 @@ impl InnoDb {
         if is_data {
             // Its names are looked up now.
             let unknown = vec![Value::Null; statement.tree.params];
-            self.planned(session, &statement, &unknown, None)?;
+            self.plan_statement(session, &statement, &unknown, None)?;
         }
         if let Statement::Control(Control::Call { name, .. }) = &statement.tree.tree
-            && !self.store.flavour.is_mariadb()
+            && !self.store.flavor.is_mariadb()
         {
-            self.procedure(name)?;
+            self.find_procedure(name)?;
         }
         let state = self.store.session_mut(session);
         Rc::make_mut(&mut state.prepared).insert(name, text);
-        Ok(Reply::tag("PREPARE"))
+        Ok(QueryResult::tag("PREPARE"))
     }
 
     /// `EXECUTE name USING ..`, from its begin or from where it waited.
@@ -55,14 +55,14 @@ impl InnoDb {
         &mut self,
         session: SessionId,
         (name, using): (&ast::Ident, &[Node]),
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
         let prepared = &self.store.session(session).prepared;
         let text = prepared.get(&*name.name.to_lowercase()).cloned();
-        let text = text.ok_or_else(|| unknown(&name.name, "EXECUTE"))?;
-        self.run_text(session, &text, using, (parsed, args), run)
+        let text = text.ok_or_else(|| unknown_statement_error(&name.name, "EXECUTE"))?;
+        self.run_text(session, &text, using, (parsed, args), journal)
     }
 
     /// `EXECUTE IMMEDIATE text USING ..`.
@@ -70,15 +70,15 @@ impl InnoDb {
         &mut self,
         session: SessionId,
         (from, using): (&Node, &[Node]),
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
-        let text = match &run.dynamic {
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
+        let text = match &journal.dynamic {
             Some((text, _)) => Arc::clone(text),
-            None => self.dynamic_text(session, from, parsed, args, run)?,
+            None => self.dynamic_text(session, from, parsed, args, journal)?,
         };
-        self.run_text(session, &text, using, (parsed, args), run)
+        self.run_text(session, &text, using, (parsed, args), journal)
     }
 
     /// `DEALLOCATE PREPARE name`.
@@ -86,12 +86,12 @@ impl InnoDb {
         &mut self,
         session: SessionId,
         name: &ast::Ident,
-    ) -> Result<Reply, DbError> {
+    ) -> Result<QueryResult, DbError> {
         let state = self.store.session_mut(session);
         let known = Rc::make_mut(&mut state.prepared).remove(&*name.name.to_lowercase());
         match known {
-            Some(_) => Ok(Reply::tag("DEALLOCATE")),
-            None => Err(unknown(&name.name, "DEALLOCATE PREPARE")),
+            Some(_) => Ok(QueryResult::tag("DEALLOCATE")),
+            None => Err(unknown_statement_error(&name.name, "DEALLOCATE PREPARE")),
         }
     }
 
@@ -100,20 +100,20 @@ impl InnoDb {
         session: SessionId,
         text: &Arc<str>,
         using: &[Node],
-        (parsed, args): (&Parsed, &[Value]),
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
+        (parsed, args): (&ParsedStatement, &[Value]),
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
         let statement = self.dynamic_statement(text)?;
         // The statement may change the variables that it was given, and wait afterwards.
-        let values = match &run.dynamic {
+        let values = match &journal.dynamic {
             Some((_, values)) => Rc::clone(values),
             None => {
                 let mut values = Vec::new();
                 for node in using {
-                    values.push(self.value_at_once(session, node, parsed, args, run)?);
+                    values.push(self.eval_nonblocking(session, node, parsed, args, journal)?);
                 }
                 let values: Rc<[Value]> = values.into();
-                run.dynamic = Some((Arc::clone(text), Rc::clone(&values)));
+                journal.dynamic = Some((Arc::clone(text), Rc::clone(&values)));
                 values
             }
         };
@@ -121,9 +121,9 @@ impl InnoDb {
             return Err(errors::mysql(1210, "HY000", "Incorrect arguments to EXECUTE").into());
         }
         // It sees no variables of a program around it.
-        let locals = run.locals.take();
-        let result = self.statement(session, &statement, &values, run);
-        run.locals = locals;
+        let locals = journal.locals.take();
+        let result = self.run_statement(session, &statement, &values, journal);
+        journal.locals = locals;
         result
     }
 
@@ -132,40 +132,40 @@ impl InnoDb {
         &mut self,
         session: SessionId,
         from: &Node,
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &mut Run,
-    ) -> Result<Arc<str>, Halt> {
-        let text = match self.value_at_once(session, from, parsed, args, run)? {
+        journal: &mut StatementJournal,
+    ) -> Result<Arc<str>, Interrupt> {
+        let text = match self.eval_nonblocking(session, from, parsed, args, journal)? {
             Value::Null => "NULL".to_owned(),
-            other => errors::shown(&other),
+            other => errors::display_value(&other),
         };
-        if shows_views(&text.to_ascii_lowercase()) && !self.store.shows_views {
+        if may_observe_sessions(&text.to_ascii_lowercase()) && !self.store.views_observed {
             // It would have had to be known before the first statement.
             let what =
                 "a text made at run time that looks at views of the server or at other sessions";
             return Err(DbError::unsupported(what, Some(from.at)).into());
         }
-        self.look_at_text(&text);
+        self.record_observed_state(&text);
         Ok(text.into())
     }
 
     /// The value of an expression that does not wait.
-    fn value_at_once(
+    fn eval_nonblocking(
         &mut self,
         session: SessionId,
         node: &Node,
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &Run,
-    ) -> Result<Value, Halt> {
+        journal: &StatementJournal,
+    ) -> Result<Value, Interrupt> {
         // A journal of its own: that of the statement begins behind it.
-        let mut own = Run::new(run.start_micros);
-        own.locals.clone_from(&run.locals);
-        own.within.clone_from(&run.within);
-        own.callers.clone_from(&run.callers);
-        match self.scalar(session, node, parsed, args, &mut own) {
-            Err(Halt::Wait(_)) => {
+        let mut own = StatementJournal::new(journal.start_micros);
+        own.locals.clone_from(&journal.locals);
+        own.caller_context.clone_from(&journal.caller_context);
+        own.callers.clone_from(&journal.callers);
+        match self.eval_scalar(session, node, parsed, args, &mut own) {
+            Err(Interrupt::Wait(_)) => {
                 Err(DbError::unsupported("an argument that waits", Some(node.at)).into())
             }
             other => other,
@@ -173,20 +173,25 @@ impl InnoDb {
     }
 
     /// The only statement of a text.
-    fn dynamic_statement(&mut self, text: &str) -> Result<Rc<Parsed>, DbError> {
-        let dialect = self.store.flavour.dialect();
-        let script = self.script(text);
+    fn dynamic_statement(&mut self, text: &str) -> Result<Rc<ParsedStatement>, DbError> {
+        let dialect = self.store.flavor.dialect();
+        let script = self.parse_script(text);
         let statement = match &script[..] {
             [] => return Err(errors::mysql(1065, "42000", "Query was empty")),
             [Ok(statement)] => Rc::clone(statement),
-            [Err(error), ..] => return Err(without_place(error)),
+            [Err(error), ..] => return Err(without_position(error)),
             [_, Ok(second), ..] => {
                 let tree = &second.tree;
-                return Err(without_place(&syntax(dialect, text, tree.offset, tree.end)));
+                return Err(without_position(&syntax(
+                    dialect,
+                    text,
+                    tree.offset,
+                    tree.end,
+                )));
             }
-            [_, Err(error), ..] => return Err(without_place(error)),
+            [_, Err(error), ..] => return Err(without_position(error)),
         };
-        if is_preparable(&statement.tree.tree, self.store.flavour.is_mariadb()) {
+        if is_preparable(&statement.tree.tree, self.store.flavor.is_mariadb()) {
             return Ok(statement);
         }
         let message = "This command is not supported in the prepared statement protocol yet";
@@ -195,14 +200,14 @@ impl InnoDb {
 }
 
 /// An error of a text inside of a text: its place says nothing of the text around.
-fn without_place(error: &DbError) -> DbError {
+fn without_position(error: &DbError) -> DbError {
     DbError {
         position: None,
         ..error.clone()
     }
 }
 
-fn unknown(name: &str, what: &str) -> DbError {
+fn unknown_statement_error(name: &str, what: &str) -> DbError {
     let message = format!("Unknown prepared statement handler ({name}) given to {what}");
     errors::mysql(1243, "HY000", message)
 }

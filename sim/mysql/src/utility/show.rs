@@ -4,45 +4,49 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Column, DbError, Reply, Row, Value};
+use rowlock_model::{Column, DbError, QueryResult, Row, Value};
 
 use super::lock_views::{self, Reader};
-use crate::database::InnoDb;
-use crate::flavor::Flavour;
-use crate::session::statement::{Halt, Parsed};
-use crate::storage::layout::Shape;
-use rowlock_sql_mysql_sqlite::catalog::{self, Index, Reference, Table};
+use crate::database::MySql;
+use crate::flavor::Flavor;
+use crate::session::statement::{Interrupt, ParsedStatement};
+use crate::storage::layout::TableLayout;
+use rowlock_sql_mysql_sqlite::catalog::{self, Index, ReferentialAction, Table};
 use rowlock_sql_mysql_sqlite::collate::like;
-use rowlock_sql_mysql_sqlite::parse::ast::{Filter, Show, TableName};
+use rowlock_sql_mysql_sqlite::parse::ast::{Show, ShowFilter, TableName};
 use rowlock_sql_mysql_sqlite::plan::expr::{Expr, HostFunction};
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 
 /// A reply with texts and numbers.
-pub(crate) fn reply(columns: &[&str], rows: Vec<Vec<Value>>) -> Reply {
+pub(crate) fn text_result(columns: &[&str], rows: Vec<Vec<Value>>) -> QueryResult {
     let column = |name: &&str| Column {
         name: (*name).into(),
         type_name: "varchar".into(),
     };
-    Reply {
+    QueryResult {
         columns: columns.iter().map(column).collect(),
         rows: rows.into_iter().map(Row::from).collect(),
-        ..Reply::tag("SHOW")
+        ..QueryResult::tag("SHOW")
     }
 }
 
 /// The rows that a filter leaves.
-fn filtered(flavour: Flavour, mut reply: Reply, filter: Option<&Filter>) -> Result<Reply, DbError> {
-    let text = |value: Option<&Value>| crate::errors::shown(value.unwrap_or(&Value::Null));
+fn apply_filter(
+    flavor: Flavor,
+    mut result: QueryResult,
+    filter: Option<&ShowFilter>,
+) -> Result<QueryResult, DbError> {
+    let text = |value: Option<&Value>| crate::errors::display_value(value.unwrap_or(&Value::Null));
     match filter {
         None => {}
-        Some(Filter::Like(pattern)) => {
+        Some(ShowFilter::Like(pattern)) => {
             let fits = |row: &&Row| matches(&text(row.first()), Some(pattern));
-            reply.rows = reply.rows.iter().filter(fits).cloned().collect();
+            result.rows = result.rows.iter().filter(fits).cloned().collect();
         }
-        Some(Filter::Equals(column, wanted)) => {
+        Some(ShowFilter::Equals(column, expected)) => {
             let named = |c: &Column| c.name.eq_ignore_ascii_case(&column.name);
-            let Some(at) = reply.columns.iter().position(named) else {
-                let clause = if flavour.is_mariadb() {
+            let Some(at) = result.columns.iter().position(named) else {
+                let clause = if flavor.is_mariadb() {
                     "WHERE"
                 } else {
                     "where clause"
@@ -50,25 +54,26 @@ fn filtered(flavour: Flavour, mut reply: Reply, filter: Option<&Filter>) -> Resu
                 let message = format!("Unknown column '{}' in '{clause}'", column.name);
                 return Err(crate::errors::mysql(1054, "42S22", message).at(column.at));
             };
-            let is_it = |value: Option<&Value>| text(value).to_lowercase() == wanted.to_lowercase();
+            let is_it =
+                |value: Option<&Value>| text(value).to_lowercase() == expected.to_lowercase();
             let fits = |row: &&Row| is_it(row.get(at));
-            reply.rows = reply.rows.iter().filter(fits).cloned().collect();
+            result.rows = result.rows.iter().filter(fits).cloned().collect();
         }
     }
-    Ok(reply)
+    Ok(result)
 }
 
 fn matches(name: &str, pattern: Option<&String>) -> bool {
     pattern.is_none_or(|pattern| like(Collation::Utf8mb4GeneralCi, name, pattern, Some('\\')))
 }
 
-impl InnoDb {
+impl MySql {
     pub(crate) fn show(
         &mut self,
         session: SessionId,
         show: &Show,
-        parsed: &Parsed,
-    ) -> Result<Reply, Halt> {
+        parsed: &ParsedStatement,
+    ) -> Result<QueryResult, Interrupt> {
         Ok(match show {
             Show::Variables { global, like } => {
                 self.show_variables(session, *global, like.as_ref(), parsed)?
@@ -77,15 +82,15 @@ impl InnoDb {
                 self.show_warnings(session, *errors_only, *count)
             }
             Show::CreateTable(name) => {
-                let shape = self.shown_table(name)?;
-                let next = self.store.next_number(shape.table.id);
-                let text = definition(self.store.flavour, &shape.table, next)?;
-                let row = vec![Value::Text(shape.table.name.clone()), Value::text(text)];
-                reply(&["Table", "Create Table"], vec![row])
+                let layout = self.table_for_show(name)?;
+                let next = self.store.next_auto_increment(layout.table.id);
+                let text = create_table_text(self.store.flavor, &layout.table, next)?;
+                let row = vec![Value::Text(layout.table.name.clone()), Value::text(text)];
+                text_result(&["Table", "Create Table"], vec![row])
             }
             Show::Columns { name, full, filter } => {
-                let reply = self.show_columns(session, name, *full)?;
-                filtered(self.store.flavour, reply, filter.as_ref())?
+                let result = self.show_columns(session, name, *full)?;
+                apply_filter(self.store.flavor, result, filter.as_ref())?
             }
             Show::Processlist => {
                 let reader = Reader {
@@ -96,13 +101,13 @@ impl InnoDb {
                     "Id", "User", "Host", "db", "Command", "Time", "State", "Info", "Progress",
                 ];
                 let mut rows = lock_views::processes(&self.store, reader);
-                if !self.store.flavour.is_mariadb() {
-                    return Ok(reply(&columns[..8], rows));
+                if !self.store.flavor.is_mariadb() {
+                    return Ok(text_result(&columns[..8], rows));
                 }
                 for row in &mut rows {
                     row.push(Value::text("0.000"));
                 }
-                reply(&columns, rows)
+                text_result(&columns, rows)
             }
             Show::Tables {
                 schema,
@@ -118,14 +123,14 @@ impl InnoDb {
                     return Err(DbError::unsupported("the tables of this database", None).into());
                 }
                 let mut names = Vec::new();
-                if self.store.flavour.lists_temporary_tables() {
-                    let own = self.store.schema().temporaries_of(session);
+                if self.store.flavor.lists_temporary_tables() {
+                    let own = self.store.schema().temporary_tables(session);
                     names.extend(own.map(|(name, _)| Arc::clone(name)));
                 }
                 let temporary = names.len();
                 names.extend(self.store.schema().relation_names());
                 let header = match filter {
-                    Some(Filter::Like(pattern)) => format!("Tables_in_{schema} ({pattern})"),
+                    Some(ShowFilter::Like(pattern)) => format!("Tables_in_{schema} ({pattern})"),
                     _ => format!("Tables_in_{schema}"),
                 };
                 let is_table = |name: &str| self.store.schema().table(name).is_some();
@@ -141,11 +146,11 @@ impl InnoDb {
                 });
                 let rows = rows.collect();
                 let columns = [&*header, "Table_type"];
-                let reply = reply(&columns[..=usize::from(*full)], rows);
-                filtered(self.store.flavour, reply, filter.as_ref())?
+                let result = text_result(&columns[..=usize::from(*full)], rows);
+                apply_filter(self.store.flavor, result, filter.as_ref())?
             }
             Show::CreateDatabase(name)
-                if name.name == self.store.database && !self.store.flavour.is_mariadb() =>
+                if name.name == self.store.database && !self.store.flavor.is_mariadb() =>
             {
                 let text = format!(
                     "CREATE DATABASE `{0}` /*!40100 DEFAULT CHARACTER SET utf8mb4 COLLATE \
@@ -153,11 +158,11 @@ impl InnoDb {
                     name.name
                 );
                 let row = vec![Value::Text(name.name.clone()), Value::text(text)];
-                reply(&["Database", "Create Database"], vec![row])
+                text_result(&["Database", "Create Database"], vec![row])
             }
             Show::CreateDatabase(name) => {
-                let what = "SHOW CREATE DATABASE of this one";
-                return Err(DbError::unsupported(what, Some(name.at)).into());
+                let feature = "SHOW CREATE DATABASE of this one";
+                return Err(DbError::unsupported(feature, Some(name.at)).into());
             }
             Show::Databases(_) => {
                 return Err(DbError::unsupported("SHOW DATABASES", None).into());
@@ -171,27 +176,27 @@ impl InnoDb {
         session: SessionId,
         global: bool,
         like: Option<&String>,
-        parsed: &Parsed,
-    ) -> Result<Reply, DbError> {
+        parsed: &ParsedStatement,
+    ) -> Result<QueryResult, DbError> {
         self.store.reads_globals();
         let list = crate::session::variables::list(&self.store, session, global);
         let exact = like.map(|pattern| pattern.trim_end_matches('%').to_lowercase());
         // Variables of servers that are built for debugging.
         if matches!(exact.as_deref(), Some("debug" | "debug_sync")) {
-            return Ok(reply(&["Variable_name", "Value"], Vec::new()));
+            return Ok(text_result(&["Variable_name", "Value"], Vec::new()));
         }
         if !list.iter().any(|(name, _)| exact.as_deref() == Some(name)) {
-            let what = "SHOW VARIABLES of more than one known variable";
-            return Err(DbError::unsupported(what, Some(parsed.tree.offset)));
+            let feature = "SHOW VARIABLES of more than one known variable";
+            return Err(DbError::unsupported(feature, Some(parsed.tree.offset)));
         }
         let rows = list
             .into_iter()
             .filter(|(name, _)| matches(name, like))
             .map(|(name, value)| vec![Value::text(name), Value::text(value)]);
-        Ok(reply(&["Variable_name", "Value"], rows.collect()))
+        Ok(text_result(&["Variable_name", "Value"], rows.collect()))
     }
 
-    fn show_warnings(&mut self, session: SessionId, errors_only: bool, count: bool) -> Reply {
+    fn show_warnings(&mut self, session: SessionId, errors_only: bool, count: bool) -> QueryResult {
         let diagnostics = self.store.session(session).diagnostics.clone();
         let shown = diagnostics
             .iter()
@@ -210,21 +215,21 @@ impl InnoDb {
                 true => "@@session.error_count",
                 false => "@@session.warning_count",
             };
-            return reply(&[name], vec![vec![Value::Int(rows.len() as i64)]]);
+            return text_result(&[name], vec![vec![Value::Int(rows.len() as i64)]]);
         }
-        reply(&["Level", "Code", "Message"], rows)
+        text_result(&["Level", "Code", "Message"], rows)
     }
 
-    fn shown_table(&self, name: &TableName) -> Result<std::rc::Rc<Shape>, DbError> {
+    fn table_for_show(&self, name: &TableName) -> Result<std::rc::Rc<TableLayout>, DbError> {
         let home = match &name.schema {
             Some(schema) => *schema.name == *self.store.database,
             None => true,
         };
         let found = self.store.schema().table(&name.name.name).filter(|_| home);
-        let Some(shape) = found else {
+        let Some(layout) = found else {
             return Err(self.no_such_table(&name.name.name));
         };
-        Ok(std::rc::Rc::clone(shape))
+        Ok(std::rc::Rc::clone(layout))
     }
 
     fn show_columns(
@@ -232,12 +237,12 @@ impl InnoDb {
         session: SessionId,
         name: &TableName,
         full: bool,
-    ) -> Result<Reply, DbError> {
+    ) -> Result<QueryResult, DbError> {
         let columns = ["Field", "Type", "Null", "Key", "Default", "Extra"];
         let current = self.store.session(session).schema.clone();
         let schema = name.schema.as_ref().map_or(&current, |s| &s.name);
         if *schema != self.store.database
-            && let Some(view) = lock_views::find(self.store.flavour, schema, &name.name.name)
+            && let Some(view) = lock_views::find(self.store.flavor, schema, &name.name.name)
         {
             if full {
                 return Err(DbError::unsupported(
@@ -245,27 +250,27 @@ impl InnoDb {
                     None,
                 ));
             }
-            let rows = lock_views::described(self.store.flavour, &view)?;
-            return Ok(reply(&columns, rows));
+            let rows = lock_views::describe_rows(self.store.flavor, &view)?;
+            return Ok(text_result(&columns, rows));
         }
-        let shape = self.shown_table(name)?;
-        let (flavour, table) = (self.store.flavour, &shape.table);
+        let layout = self.table_for_show(name)?;
+        let (flavor, table) = (self.store.flavor, &layout.table);
         let mut rows = Vec::new();
         for (position, column) in table.columns.iter().enumerate() {
             let mut row = vec![
                 Value::Text(column.name.clone()),
-                Value::text(type_text(flavour, column)?),
+                Value::text(type_text(flavor, column)?),
                 Value::text(if column.not_null.is_some() {
                     "NO"
                 } else {
                     "YES"
                 }),
-                Value::text(key_of(table, position)),
-                default_text(flavour, column)?.map_or(Value::Null, Value::text),
-                Value::text(extra(flavour, column)?),
+                Value::text(describe_key(table, position)),
+                default_text(flavor, column)?.map_or(Value::Null, Value::text),
+                Value::text(describe_extra(flavor, column)?),
             ];
             if full {
-                let collation = match has_collation(flavour, &column.ty) {
+                let collation = match has_collation(flavor, &column.ty) {
                     true => Value::text(column.collation.name()),
                     false => Value::Null,
                 };
@@ -287,14 +292,14 @@ impl InnoDb {
                 "Privileges",
                 "Comment",
             ];
-            return Ok(reply(&columns, rows));
+            return Ok(text_result(&columns, rows));
         }
-        Ok(reply(&columns, rows))
+        Ok(text_result(&columns, rows))
     }
 }
 
 /// The column `Key` of `DESCRIBE`.
-pub(crate) fn key_of(table: &Table, column: usize) -> &'static str {
+pub(crate) fn describe_key(table: &Table, column: usize) -> &'static str {
     let leads = |index: &&Index| index.keys.first().and_then(|k| k.column()) == Some(column);
     let in_primary = table.primary().is_some_and(|at| {
         table.indexes[at]
@@ -316,26 +321,26 @@ pub(crate) fn key_of(table: &Table, column: usize) -> &'static str {
 }
 
 /// Whether the server tells a collation of columns of this type.
-fn has_collation(flavour: Flavour, ty: &DeclaredType) -> bool {
+fn has_collation(flavor: Flavor, ty: &DeclaredType) -> bool {
     match ty {
         DeclaredType::Char(_)
         | DeclaredType::Varchar(_)
         | DeclaredType::Text(_)
         | DeclaredType::Enum(_) => true,
-        DeclaredType::Json => flavour.is_mariadb(),
+        DeclaredType::Json => flavor.is_mariadb(),
         _ => false,
     }
 }
 
 /// The default of a column as a text, without quotes; `None` if it has none.
-fn default_text(flavour: Flavour, column: &catalog::Column) -> Result<Option<String>, DbError> {
+fn default_text(flavor: Flavor, column: &catalog::Column) -> Result<Option<String>, DbError> {
     let value = match &column.default {
         None | Some(Expr::Const(Value::Null)) => return Ok(None),
         Some(Expr::Const(value)) => value,
-        Some(expr) => return moment_text(flavour, expr).map(Some),
+        Some(expr) => return current_timestamp_text(flavor, expr).map(Some),
     };
-    let text = crate::errors::shown(value);
-    let refused = || DbError::unsupported("this DEFAULT in SHOW", None);
+    let text = crate::errors::display_value(value);
+    let unsupported = || DbError::unsupported("this DEFAULT in SHOW", None);
     let is_long = |seconds: usize, fsp: u8| {
         let fraction = if fsp > 0 { usize::from(fsp) + 1 } else { 0 };
         text.len() == seconds + fraction
@@ -346,13 +351,13 @@ fn default_text(flavour: Flavour, column: &catalog::Column) -> Result<Option<Str
             let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
             let scale = usize::from(*scale);
             match scale {
-                _ if fraction.len() > scale => return Err(refused()),
+                _ if fraction.len() > scale => return Err(unsupported()),
                 0 => text,
                 _ => format!("{whole}.{fraction:0<scale$}"),
             }
         }
         DeclaredType::Float | DeclaredType::Double => {
-            let number: f64 = text.parse().map_err(|_| refused())?;
+            let number: f64 = text.parse().map_err(|_| unsupported())?;
             number.to_string()
         }
         DeclaredType::Bit(_) => {
@@ -361,20 +366,20 @@ fn default_text(flavour: Flavour, column: &catalog::Column) -> Result<Option<Str
                 Value::Bytes(bytes) if bytes.len() < 8 => {
                     bytes.iter().fold(0, |n, byte| n << 8 | i64::from(*byte))
                 }
-                _ => return Err(refused()),
+                _ => return Err(unsupported()),
             };
             format!("b'{number:b}'")
         }
-        DeclaredType::Time(fsp) if !is_long(8, *fsp) => return Err(refused()),
+        DeclaredType::Time(fsp) if !is_long(8, *fsp) => return Err(unsupported()),
         DeclaredType::DateTime(fsp) | DeclaredType::Timestamp(fsp) if !is_long(19, *fsp) => {
-            return Err(refused());
+            return Err(unsupported());
         }
         _ => text,
     }))
 }
 
 /// The column `Extra` of `DESCRIBE`.
-pub(crate) fn extra(flavour: Flavour, column: &catalog::Column) -> Result<String, DbError> {
+pub(crate) fn describe_extra(flavor: Flavor, column: &catalog::Column) -> Result<String, DbError> {
     let mut words = Vec::new();
     if column.generated.is_some() {
         words.push(format!(
@@ -385,11 +390,14 @@ pub(crate) fn extra(flavour: Flavour, column: &catalog::Column) -> Result<String
     if column.auto_increment {
         words.push("auto_increment".to_owned());
     }
-    if !flavour.is_mariadb() && !matches!(column.default, None | Some(Expr::Const(_))) {
+    if !flavor.is_mariadb() && !matches!(column.default, None | Some(Expr::Const(_))) {
         words.push("DEFAULT_GENERATED".to_owned());
     }
     if let Some(expr) = &column.on_update {
-        words.push(format!("on update {}", moment_text(flavour, expr)?));
+        words.push(format!(
+            "on update {}",
+            current_timestamp_text(flavor, expr)?
+        ));
     }
     Ok(words.join(" "))
 }
@@ -398,7 +406,7 @@ pub(crate) fn extra(flavour: Flavour, column: &catalog::Column) -> Result<String
 ///
 /// # Errors
 /// `unsupported` where the text depends on what is not kept (display widths of what a query made).
-pub(crate) fn type_text(flavour: Flavour, column: &catalog::Column) -> Result<String, DbError> {
+pub(crate) fn type_text(flavor: Flavor, column: &catalog::Column) -> Result<String, DbError> {
     let ty = &column.ty;
     let sized = |name: &str, n: u32| Ok(format!("{name}({n})"));
     let fraction = |name: &str, fsp: u8| match fsp {
@@ -406,8 +414,8 @@ pub(crate) fn type_text(flavour: Flavour, column: &catalog::Column) -> Result<St
         fsp => Ok(format!("{name}({fsp})")),
     };
     match ty {
-        DeclaredType::Int { bytes, unsigned } if flavour.is_mariadb() || *bytes == 1 => {
-            let usual = match (bytes, unsigned) {
+        DeclaredType::Int { bytes, unsigned } if flavor.is_mariadb() || *bytes == 1 => {
+            let default = match (bytes, unsigned) {
                 (1, false) => 4,
                 (1, true) => 3,
                 (2, false) => 6,
@@ -418,12 +426,12 @@ pub(crate) fn type_text(flavour: Flavour, column: &catalog::Column) -> Result<St
                 (4, true) => 10,
                 _ => 20,
             };
-            let width = match column.width {
+            let width = match column.display_width {
                 Some(0) => {
-                    let what = "the display width of an integer in SHOW";
-                    return Err(DbError::unsupported(what, None));
+                    let feature = "the display width of an integer in SHOW";
+                    return Err(DbError::unsupported(feature, None));
                 }
-                width => width.unwrap_or(usual),
+                width => width.unwrap_or(default),
             };
             let name = ty.name();
             let (name, end) = name.split_once(' ').unwrap_or((&name, ""));
@@ -433,13 +441,13 @@ pub(crate) fn type_text(flavour: Flavour, column: &catalog::Column) -> Result<St
                 format!(" {end}")
             };
             // MySQL shows that of a boolean only.
-            match flavour.is_mariadb() || width == 1 && !unsigned {
+            match flavor.is_mariadb() || width == 1 && !unsigned {
                 true => Ok(format!("{name}({width}){end}")),
                 false => Ok(format!("{name}{end}")),
             }
         }
-        DeclaredType::Year if flavour.is_mariadb() => Ok("year(4)".to_owned()),
-        DeclaredType::Json if flavour.is_mariadb() => Ok("longtext".to_owned()),
+        DeclaredType::Year if flavor.is_mariadb() => Ok("year(4)".to_owned()),
+        DeclaredType::Json if flavor.is_mariadb() => Ok("longtext".to_owned()),
         DeclaredType::Bit(n) => Ok(format!("bit({n})")),
         DeclaredType::Char(n) => sized("char", *n),
         DeclaredType::Varchar(n) => sized("varchar", *n),
@@ -484,13 +492,13 @@ fn quoted(text: &str) -> String {
 }
 
 /// What `SHOW CREATE TABLE` tells.
-fn definition(flavour: Flavour, table: &Table, next: i64) -> Result<String, DbError> {
+fn create_table_text(flavor: Flavor, table: &Table, next: i64) -> Result<String, DbError> {
     if !table.checks.is_empty() {
         return Err(DbError::unsupported("CHECK constraints in SHOW", None));
     }
     let mut parts = Vec::new();
     for column in &table.columns {
-        parts.push(column_text(flavour, table, column)?);
+        parts.push(column_text(flavor, table, column)?);
     }
     let mut indexes: Vec<&Index> = table.indexes.iter().collect();
     indexes.sort_by_key(|index| (!index.primary, !index.unique));
@@ -517,11 +525,11 @@ fn definition(flavour: Flavour, table: &Table, next: i64) -> Result<String, DbEr
         );
         for (event, action) in [("DELETE", key.on_delete), ("UPDATE", key.on_update)] {
             let action = match action {
-                Reference::NoAction => continue,
-                Reference::Restrict => "RESTRICT",
-                Reference::Cascade => "CASCADE",
-                Reference::SetNull => "SET NULL",
-                Reference::SetDefault => "SET DEFAULT",
+                ReferentialAction::NoAction => continue,
+                ReferentialAction::Restrict => "RESTRICT",
+                ReferentialAction::Cascade => "CASCADE",
+                ReferentialAction::SetNull => "SET NULL",
+                ReferentialAction::SetDefault => "SET DEFAULT",
             };
             let _ = write!(text, " ON {event} {action}");
         }
@@ -536,35 +544,31 @@ fn definition(flavour: Flavour, table: &Table, next: i64) -> Result<String, DbEr
     if table.auto_increment().is_some() && next > 1 {
         let _ = write!(text, " AUTO_INCREMENT={next}");
     }
-    let (charset, collation, is_usual) = charset_of(table.collation);
+    let (charset, collation, is_default) = collation_info(table.collation);
     let _ = write!(text, " DEFAULT CHARSET={charset}");
-    if flavour.is_mariadb() || !is_usual || charset == "utf8mb4" {
+    if flavor.is_mariadb() || !is_default || charset == "utf8mb4" {
         let _ = write!(text, " COLLATE={collation}");
     }
     Ok(text)
 }
 
 /// The character set of a collation, its name, and whether it is the usual one of its set.
-fn charset_of(collation: Collation) -> (&'static str, &'static str, bool) {
+fn collation_info(collation: Collation) -> (&'static str, &'static str, bool) {
     let (charset, name) = (collation.charset(), collation.name());
-    let usual = Collation::of_charset(charset, rowlock_model::Dialect::MySql);
-    (charset, name, usual == Some(collation))
+    let default = Collation::default_for_charset(charset, rowlock_model::Dialect::MySql);
+    (charset, name, default == Some(collation))
 }
 
-fn column_text(
-    flavour: Flavour,
-    table: &Table,
-    column: &catalog::Column,
-) -> Result<String, DbError> {
+fn column_text(flavor: Flavor, table: &Table, column: &catalog::Column) -> Result<String, DbError> {
     if column.generated.is_some() {
         return Err(DbError::unsupported("a generated column in SHOW", None));
     }
-    let mut text = format!("`{}` {}", column.name, type_text(flavour, column)?);
-    if has_collation(flavour, &column.ty) && column.collation != table.collation {
-        let (charset, collation, _) = charset_of(column.collation);
+    let mut text = format!("`{}` {}", column.name, type_text(flavor, column)?);
+    if has_collation(flavor, &column.ty) && column.collation != table.collation {
+        let (charset, collation, _) = collation_info(column.collation);
         if charset != "utf8mb4" {
-            let what = "a column's own character set in SHOW";
-            return Err(DbError::unsupported(what, None));
+            let feature = "a column's own character set in SHOW";
+            return Err(DbError::unsupported(feature, None));
         }
         let _ = write!(text, " CHARACTER SET {charset} COLLATE {collation}");
     }
@@ -574,12 +578,12 @@ fn column_text(
         text += " NULL";
     }
     let is_long = matches!(column.ty, DeclaredType::Text(_) | DeclaredType::Blob(_));
-    let has_no_default = is_long && !flavour.is_mariadb();
+    let has_no_default = is_long && !flavor.is_mariadb();
     match &column.default {
         None if column.not_null.is_some() || has_no_default => {}
         None | Some(Expr::Const(Value::Null)) => text += " DEFAULT NULL",
         Some(default) => {
-            let shown = default_text(flavour, column)?.unwrap_or_default();
+            let shown = default_text(flavor, column)?.unwrap_or_default();
             let is_number = matches!(
                 column.ty,
                 DeclaredType::Int { .. }
@@ -588,14 +592,14 @@ fn column_text(
                     | DeclaredType::Double
             );
             let is_bare = !matches!(default, Expr::Const(_))
-                || is_number && flavour.is_mariadb()
+                || is_number && flavor.is_mariadb()
                 || matches!(column.ty, DeclaredType::Bit(_));
             let shown = if is_bare { shown } else { quoted(&shown) };
             let _ = write!(text, " DEFAULT {shown}");
         }
     }
     if let Some(expr) = &column.on_update {
-        let _ = write!(text, " ON UPDATE {}", moment_text(flavour, expr)?);
+        let _ = write!(text, " ON UPDATE {}", current_timestamp_text(flavor, expr)?);
     }
     if column.auto_increment {
         text += " AUTO_INCREMENT";
@@ -603,14 +607,14 @@ fn column_text(
     if let Some(comment) = &column.comment {
         let _ = write!(text, " COMMENT {}", quoted(comment));
     }
-    if column.is_document {
+    if column.is_json {
         let _ = write!(text, " CHECK (json_valid(`{}`))", column.name);
     }
     Ok(text)
 }
 
 /// `CURRENT_TIMESTAMP(6)`.
-fn moment_text(flavour: Flavour, expr: &Expr) -> Result<String, DbError> {
+fn current_timestamp_text(flavor: Flavor, expr: &Expr) -> Result<String, DbError> {
     let Expr::Host {
         function: HostFunction::Now,
         args,
@@ -620,10 +624,10 @@ fn moment_text(flavour: Flavour, expr: &Expr) -> Result<String, DbError> {
     };
     let text = match args.first() {
         Some(Expr::Const(Value::Int(fsp))) if *fsp > 0 => format!("CURRENT_TIMESTAMP({fsp})"),
-        _ if flavour.is_mariadb() => "CURRENT_TIMESTAMP()".to_owned(),
+        _ if flavor.is_mariadb() => "CURRENT_TIMESTAMP()".to_owned(),
         _ => "CURRENT_TIMESTAMP".to_owned(),
     };
-    Ok(match flavour.is_mariadb() {
+    Ok(match flavor.is_mariadb() {
         true => text.to_lowercase(),
         false => text,
     })

@@ -6,38 +6,38 @@ use std::sync::Arc;
 use rowlock_model::Value;
 use smallvec::SmallVec;
 
-use super::bound::{Around, Bound};
-use super::order::position;
+use super::bound::{BoundRow, OuterScope};
+use super::order::label_position;
 use super::source::Sink;
 use super::{Exec, Flow, Stop};
-use crate::{RelId, Searched, Store, VersionId, compare_values};
+use crate::{IndexSearch, RelId, Store, VersionId, compare_values};
 use rowlock_sql_postgres::plan::catalog::{
     Catalog as _, EnumType, Index, IndexKey, IndexMethod, Table,
 };
-use rowlock_sql_postgres::plan::cost::{Chosen, Pathway, Sizes, Wanted, Ways};
+use rowlock_sql_postgres::plan::cost::{AccessPaths, BestPath, ScanKind, ScanRequirements, Sizes};
 use rowlock_sql_postgres::plan::expr::compare::compare;
 use rowlock_sql_postgres::plan::expr::{Compare, Expr};
 use rowlock_sql_postgres::plan::query::{From, KeyCondition, KeyOp, RangeKind, Source};
 use rowlock_sql_postgres::plan::types::Type;
 
 /// What it costs to leave each value of a sub-select in once.
-const UNIQUE: f64 = 0.02;
+const DEDUP_COST: f64 = 0.02;
 
 /// Entries of an index: the rank and the version of each.
-type Walked = SmallVec<[(usize, VersionId); 8]>;
+type IndexEntries = SmallVec<[(usize, VersionId); 8]>;
 
 /// What is done with a sub-select that locks rows.
-pub(super) enum Membership {
+pub(super) enum SemiJoinStrategy {
     /// It is run for each row that is found in this way.
-    RunAgain(Chosen),
+    RerunPerRow(BestPath),
     /// It is run once, and its values are looked up.
-    LookedUp,
+    IndexLookup,
     /// It is run once, and its values are joined.
-    Other,
+    Join,
 }
 
 /// The table that is read alone, with its place in the range table.
-fn only_table(source: &Source) -> Option<(&Table, usize)> {
+fn single_table(source: &Source) -> Option<(&Table, usize)> {
     let Some(From::Entry(entry)) = source.from else {
         return None;
     };
@@ -49,7 +49,7 @@ fn only_table(source: &Source) -> Option<(&Table, usize)> {
 
 impl Store {
     /// How many pages a table has.
-    pub(super) fn pages_of(&self, rel: RelId) -> usize {
+    pub(super) fn table_page_count(&self, rel: RelId) -> usize {
         let filled = &self.heap(rel).filled;
         match filled.items {
             0 => 0,
@@ -58,22 +58,22 @@ impl Store {
     }
 
     /// The way to the rows of a table that is read alone, in an order of so many keys if that is wanted.
-    pub(crate) fn way_chosen(
+    pub(crate) fn choose_access_path(
         &self,
         source: &Source,
-        wanted: &Wanted,
+        wanted: &ScanRequirements,
         order: usize,
-    ) -> Option<Chosen> {
-        let ways = source.ways.as_ref()?;
-        let (table, _) = only_table(source)?;
-        let pages = self.pages_of(table.id);
-        let index_pages = |at: usize| self.index_pages_of(table.indexes[at].id);
-        Some(ways.choose(table, pages, index_pages, wanted, order))
+    ) -> Option<BestPath> {
+        let paths = source.access_paths.as_ref()?;
+        let (table, _) = single_table(source)?;
+        let pages = self.table_page_count(table.id);
+        let index_pages = |at: usize| self.index_page_count(table.indexes[at].id);
+        Some(paths.choose(table, pages, index_pages, wanted, order))
     }
 
-    fn sizes(&self, table: &Table, ways: &Ways) -> Sizes {
-        let index_pages = |at: usize| self.index_pages_of(table.indexes[at].id);
-        ways.sizes(table, self.pages_of(table.id), index_pages)
+    fn sizes(&self, table: &Table, paths: &AccessPaths) -> Sizes {
+        let index_pages = |at: usize| self.index_page_count(table.indexes[at].id);
+        paths.sizes(table, self.table_page_count(table.id), index_pages)
     }
 
     /// What is done with a sub-select that locks rows and whose values a column must be among.
@@ -81,34 +81,34 @@ impl Store {
     /// It is run again for each row where one row is expected to pass the other conditions, and finding it
     /// costs no more than looking the values up. In a unique column a lookup counts twice: the planner
     /// reckons with values that are not there.
-    pub(super) fn membership(&self, source: &Source) -> Membership {
-        let (Some(rerun), Some((table, _))) = (&source.rerun, only_table(source)) else {
-            return Membership::Other;
+    pub(super) fn semi_join_strategy(&self, source: &Source) -> SemiJoinStrategy {
+        let (Some(rerun), Some((table, _))) = (&source.rescan, single_table(source)) else {
+            return SemiJoinStrategy::Join;
         };
-        let wanted = Wanted::default();
+        let wanted = ScanRequirements::default();
         let outer = rerun
             .outer
-            .reckon(&self.sizes(table, &rerun.outer), &wanted, 0);
+            .estimate(&self.sizes(table, &rerun.outer), &wanted, 0);
         let lookup = &rerun.lookup;
-        let found = lookup.reckon(&self.sizes(table, lookup), &wanted, 0);
+        let found = lookup.estimate(&self.sizes(table, lookup), &wanted, 0);
         let looked_up = match rerun.unique {
             true => 2.0 * found.total - found.startup,
             false => found.total,
-        } + UNIQUE;
-        let is_looked_up = found.chosen.pathway != Pathway::Sequential;
+        } + DEDUP_COST;
+        let is_looked_up = found.path.scan != ScanKind::Sequential;
         if outer.rows <= 1.0 && (!is_looked_up || outer.total <= looked_up) {
-            return Membership::RunAgain(outer.chosen);
+            return SemiJoinStrategy::RerunPerRow(outer.path);
         }
         match is_looked_up && looked_up < outer.total {
-            true => Membership::LookedUp,
-            false => Membership::Other,
+            true => SemiJoinStrategy::IndexLookup,
+            false => SemiJoinStrategy::Join,
         }
     }
 
     /// How many pages an index has: the first one, leaves, and what is above several leaves.
-    fn index_pages_of(&self, rel: RelId) -> usize {
+    fn index_page_count(&self, rel: RelId) -> usize {
         let index = self.index(rel);
-        if !index.rooted {
+        if !index.has_root {
             return 1;
         }
         match self.leaf_of(rel, index.entries.len()) as usize + 1 {
@@ -120,26 +120,30 @@ impl Store {
 
 impl Exec<'_> {
     /// Binds `entry` to every visible row of a table by a way that was chosen.
-    pub(super) fn way_rows(
+    pub(super) fn scan_with_path(
         &mut self,
         table: &Table,
-        (ways, pathway): (&Ways, Pathway),
-        around: Around<'_>,
-        bound: &mut [Bound],
+        (paths, scan_kind): (&AccessPaths, ScanKind),
+        around: OuterScope<'_>,
+        bound: &mut [BoundRow],
         entry: usize,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
-        let keys = match pathway {
-            Pathway::Sequential => None,
-            Pathway::Bitmap { way } => Some((ways.list[way].index, &ways.list[way].keys[..])),
-            Pathway::Walk { way, backward } => {
-                let way = &ways.list[way];
-                let index = &table.indexes[way.index];
+        let keys = match scan_kind {
+            ScanKind::Sequential => None,
+            ScanKind::Bitmap { path } => Some((
+                paths.index_paths[path].index,
+                &paths.index_paths[path].keys[..],
+            )),
+            ScanKind::Index { path, backward } => {
+                let path = &paths.index_paths[path];
+                let index = &table.indexes[path.index];
                 if index.method == IndexMethod::BTree {
-                    let keys = &way.keys;
-                    return self.walk(index, keys, backward, around, bound, entry, sink);
+                    let keys = &path.keys;
+                    return self
+                        .ordered_index_scan(index, keys, backward, around, bound, entry, sink);
                 }
-                Some((way.index, &way.keys[..]))
+                Some((path.index, &path.keys[..]))
             }
         };
         self.table_rows(table, None, keys, around, bound, entry, sink)
@@ -150,41 +154,48 @@ impl Exec<'_> {
     pub(super) fn rerun_rows(
         &mut self,
         source: &Source,
-        around: Around<'_>,
+        around: OuterScope<'_>,
         sink: Sink<'_>,
     ) -> Result<Option<Flow>, Stop> {
-        let (Membership::RunAgain(chosen), Some(rerun)) =
-            (self.store.membership(source), &source.rerun)
+        let (SemiJoinStrategy::RerunPerRow(best_path), Some(rerun)) =
+            (self.store.semi_join_strategy(source), &source.rescan)
         else {
             return Ok(None);
         };
-        let Some((table, entry)) = only_table(source) else {
+        let Some((table, entry)) = single_table(source) else {
             return Ok(None);
         };
-        let way = (&rerun.outer, chosen.pathway);
-        let mut bound = vec![Bound::default(); source.range.len()];
+        let path = (&rerun.outer, best_path.scan);
+        let mut bound = vec![BoundRow::default(); source.range.len()];
         self.trace_search(source, entry, 0, &bound);
-        let flow = self.way_rows(table, way, around, &mut bound, entry, &mut |exec, bound| {
-            for (at, conjunct) in source.filter.iter().enumerate() {
-                if at != rerun.conjunct && !exec.holds(conjunct, bound, around)? {
-                    return Ok(Flow::More);
+        let flow = self.scan_with_path(
+            table,
+            path,
+            around,
+            &mut bound,
+            entry,
+            &mut |exec, bound| {
+                for (at, conjunct) in source.filter.iter().enumerate() {
+                    if at != rerun.conjunct && !exec.holds(conjunct, bound, around)? {
+                        return Ok(Flow::Continue);
+                    }
                 }
-            }
-            let conjunct = &source.filter[rerun.conjunct].expr;
-            if !exec.is_among_rerun(conjunct, bound, around)? {
-                return Ok(Flow::More);
-            }
-            sink(exec, bound)
-        })?;
+                let conjunct = &source.filter[rerun.conjunct].expr;
+                if !exec.rerun_subquery_contains(conjunct, bound, around)? {
+                    return Ok(Flow::Continue);
+                }
+                sink(exec, bound)
+            },
+        )?;
         Ok(Some(flow))
     }
 
     /// Runs the sub-select of `value IN (SELECT ..)` until it gives the value.
-    fn is_among_rerun(
+    fn rerun_subquery_contains(
         &mut self,
         condition: &Expr,
-        bound: &[Bound],
-        around: Around<'_>,
+        bound: &[BoundRow],
+        around: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         let Expr::AnyOfRows { left, plan, .. } = condition else {
             unreachable!("a rerun has a sub-select")
@@ -192,10 +203,10 @@ impl Exec<'_> {
         let (value, by) = &left[0];
         let value = self.evaluate(value, bound, around)?;
         let mut found = false;
-        around.with(bound, |scope| {
-            self.query(&plan.query, Around::inside(scope), &mut |_, row| {
+        around.with_scope(bound, |scope| {
+            self.query(&plan.query, OuterScope::nested_in(scope), &mut |_, row| {
                 found = compare(Compare::Eq, &value, &row[0], by) == Some(true);
-                Ok(if found { Flow::Enough } else { Flow::More })
+                Ok(if found { Flow::Done } else { Flow::Continue })
             })
         })?;
         Ok(found)
@@ -204,13 +215,13 @@ impl Exec<'_> {
     /// Walks through an index: each row is fetched when the one before was done with. SERIALIZABLE:
     /// pages of the index and rows are noted as they are come to.
     #[allow(clippy::too_many_arguments)]
-    fn walk(
+    fn ordered_index_scan(
         &mut self,
         index: &Index,
         keys: &[KeyCondition],
         backward: bool,
-        around: Around<'_>,
-        bound: &mut [Bound],
+        around: OuterScope<'_>,
+        bound: &mut [BoundRow],
         entry: usize,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
@@ -222,61 +233,62 @@ impl Exec<'_> {
             };
             if operand.is_null() && condition.op != KeyOp::IsNull {
                 // Nothing can match: the server does not even look.
-                return Ok(Flow::More);
+                return Ok(Flow::Continue);
             }
             operands.push(operand);
         }
-        let mut found = Walked::new();
-        self.entries_walked(index, keys, &operands, backward, &mut found);
-        let serializable = self.is_serializable() && !self.unnoted;
+        let mut found = IndexEntries::new();
+        self.collect_index_entries(index, keys, &operands, backward, &mut found);
+        let serializable = self.is_serializable() && !self.reads_recorded_elsewhere;
         if !serializable {
             let versions = found.iter().map(|(_, version)| *version);
             return self.visible_rows(versions, None, bound, entry, sink);
         }
         let start = found.first().map_or_else(
-            || self.rank_searched(index, keys, &operands),
+            || self.search_position(index, keys, &operands),
             |(rank, _)| *rank,
         );
         let mut leaf = self.store.leaf_of(index.id, start);
-        self.note_leaf(index.id, start)?;
+        self.record_leaf_read(index.id, start)?;
         // Rows that are not seen are noted with the next one that is: there are as many notes as rows,
         // whoever adds entries meanwhile.
-        let mut passed = Vec::new();
+        let mut unreported = Vec::new();
         for (rank, version) in found {
             let here = self.store.leaf_of(index.id, rank);
             if here != leaf {
                 leaf = here;
-                self.note_leaf(index.id, rank)?;
+                self.record_leaf_read(index.id, rank)?;
             }
-            passed.push(version);
+            unreported.push(version);
             if !self.store.visible(self.session, &self.snapshot, version) {
                 continue;
             }
-            let noted = std::mem::take(&mut passed);
-            self.store.ssi_fetch(self.run, &self.snapshot, &noted)?;
+            let ssi_reads = std::mem::take(&mut unreported);
+            self.store.ssi_fetch(self.run, &self.snapshot, &ssi_reads)?;
             bound[entry] = self.bind(version);
-            if sink(self, bound)? == Flow::Enough {
-                return Ok(Flow::Enough);
+            if sink(self, bound)? == Flow::Done {
+                return Ok(Flow::Done);
             }
         }
-        self.store.ssi_fetch(self.run, &self.snapshot, &passed)?;
-        Ok(Flow::More)
+        self.store
+            .ssi_fetch(self.run, &self.snapshot, &unreported)?;
+        Ok(Flow::Continue)
     }
 
-    fn note_leaf(&mut self, index: RelId, rank: usize) -> Result<(), Stop> {
-        let searched = Searched::Ranks(rank..rank);
+    fn record_leaf_read(&mut self, index: RelId, rank: usize) -> Result<(), Stop> {
+        let searched = IndexSearch::Ranks(rank..rank);
         Ok(self.store.ssi_search(self.run, index, &searched)?)
     }
 
     /// The entries of an index that fulfil the conditions, with their ranks, in the order of the walk:
     /// that of the keys, and of equal keys that of the places in the table.
-    fn entries_walked(
+    fn collect_index_entries(
         &mut self,
         index: &Index,
         keys: &[KeyCondition],
         operands: &[Value],
         backward: bool,
-        found: &mut Walked,
+        found: &mut IndexEntries,
     ) {
         let is_enum = |key: &IndexKey| matches!(key.ty, Type::Enum(_));
         // Of each key, if one of them is an enumeration.
@@ -326,14 +338,14 @@ impl Exec<'_> {
                 let keys = walked.entries[at].key.iter().zip(&labels).zip(&index.keys);
                 keys.map(|((key, labels), of)| {
                     let place = match labels {
-                        Some(labels) => position(labels, key),
+                        Some(labels) => label_position(labels, key),
                         None => None,
                     };
                     (place, key.clone(), of.descending, of.nulls_first)
                 })
                 .collect::<Vec<_>>()
             };
-            found.sort_by(|a, b| compare_ranked(&rank(a.0), &rank(b.0)));
+            found.sort_by(|a, b| compare_index_sort_keys(&rank(a.0), &rank(b.0)));
         }
         let key = |rank: usize| &walked.entries[rank].key;
         for equal in found.chunk_by_mut(|a, b| whole || walked.compare(key(a.0), key(b.0)).is_eq())
@@ -349,7 +361,7 @@ impl Exec<'_> {
     }
 
     /// Where a search that finds nothing ends up.
-    fn rank_searched(&self, index: &Index, keys: &[KeyCondition], operands: &[Value]) -> usize {
+    fn search_position(&self, index: &Index, keys: &[KeyCondition], operands: &[Value]) -> usize {
         let leading = keys.iter().zip(operands).enumerate();
         let prefix: Vec<Value> = leading
             .take_while(|(i, (k, _))| k.key == *i && k.op == KeyOp::Eq)
@@ -360,9 +372,9 @@ impl Exec<'_> {
 }
 
 /// A key with its place in its enumeration, and how the index orders it.
-type Ranked = (Option<usize>, Value, bool, bool);
+type IndexSortKey = (Option<usize>, Value, bool, bool);
 
-fn compare_ranked(a: &[Ranked], b: &[Ranked]) -> Ordering {
+fn compare_index_sort_keys(a: &[IndexSortKey], b: &[IndexSortKey]) -> Ordering {
     for (a, b) in a.iter().zip(b) {
         let nulls = match a.3 {
             true => b.1.is_null().cmp(&a.1.is_null()),
@@ -385,7 +397,7 @@ fn compare_ranked(a: &[Ranked], b: &[Ranked]) -> Ordering {
 /// Whether a key fulfils a condition. `labels`: of an enumeration.
 fn key_matches(key: &Value, op: KeyOp, operand: &Value, labels: Option<&EnumType>) -> bool {
     let compare = || match labels {
-        Some(labels) => position(labels, key).cmp(&position(labels, operand)),
+        Some(labels) => label_position(labels, key).cmp(&label_position(labels, operand)),
         None => compare_values(key, operand),
     };
     let holds = |wanted: fn(Ordering) -> bool| !key.is_null() && wanted(compare());

@@ -8,7 +8,7 @@ use rowlock_sql_postgres::plan::expr::{Expr, Scope};
 
 /// What one range-table entry is bound to.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Bound {
+pub(super) struct BoundRow {
     /// The row; `None` if the entry is not bound, or left out by an outer join.
     pub(super) row: Option<Row>,
     /// The row version, for a stored table.
@@ -16,20 +16,20 @@ pub(super) struct Bound {
 }
 
 /// The rows of one combination, on their own: mostly one, which needs no memory elsewhere.
-pub(super) type BoundRows = SmallVec<[Bound; 2]>;
+pub(super) type BoundRows = SmallVec<[BoundRow; 2]>;
 
-impl Bound {
+impl BoundRow {
     /// A row that is not stored.
-    pub(super) fn computed(row: Row) -> Bound {
-        Bound {
+    pub(super) fn computed(row: Row) -> BoundRow {
+        BoundRow {
             row: Some(row),
             version: None,
         }
     }
 
     /// A version of a stored row.
-    pub(super) fn stored(row: Row, version: VersionId) -> Bound {
-        Bound {
+    pub(super) fn stored(row: Row, version: VersionId) -> BoundRow {
+        BoundRow {
             row: Some(row),
             version: Some(version),
         }
@@ -42,14 +42,14 @@ impl Bound {
 
 /// What lies around a query block: the statement's parameters and the levels outwards.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Around<'a> {
+pub(super) struct OuterScope<'a> {
     /// The statement's parameters.
     pub(super) params: &'a [Value],
     /// The level around the block.
     pub(super) outer: Option<&'a Scope<'a>>,
 }
 
-impl<'a> Around<'a> {
+impl<'a> OuterScope<'a> {
     /// How many levels there are.
     pub(super) fn depth(&self) -> usize {
         let mut depth = 0;
@@ -73,8 +73,8 @@ impl<'a> Around<'a> {
     }
 
     /// As seen from inside `scope`.
-    pub(super) fn inside(scope: &'a Scope<'a>) -> Around<'a> {
-        Around {
+    pub(super) fn nested_in(scope: &'a Scope<'a>) -> OuterScope<'a> {
+        OuterScope {
             params: scope.params,
             outer: Some(scope),
         }
@@ -82,7 +82,7 @@ impl<'a> Around<'a> {
 
     /// A value that needs no scope and no computing: a constant, a parameter, a column of a bound row.
     #[inline(always)]
-    pub(super) fn given(&self, expr: &'a Expr, bound: &'a [Bound]) -> Option<&'a Value> {
+    pub(super) fn borrow_value(&self, expr: &'a Expr, bound: &'a [BoundRow]) -> Option<&'a Value> {
         match expr {
             Expr::Const(value) => Some(value),
             Expr::Param(index) => self.params.get(*index),
@@ -97,15 +97,15 @@ impl<'a> Around<'a> {
 
     /// Calls `f` with the scope of the rows in `bound`.
     #[inline]
-    pub(super) fn with<R>(&self, bound: &[Bound], f: impl FnOnce(&Scope<'_>) -> R) -> R {
-        self.with_more(bound, &[], &[], f)
+    pub(super) fn with_scope<R>(&self, bound: &[BoundRow], f: impl FnOnce(&Scope<'_>) -> R) -> R {
+        self.with_group_scope(bound, &[], &[], f)
     }
 
     /// Calls `f` with the scope of the rows in `bound`, of a group and of window values.
     #[inline]
-    pub(super) fn with_more<R>(
+    pub(super) fn with_group_scope<R>(
         &self,
-        bound: &[Bound],
+        bound: &[BoundRow],
         group: &[Value],
         windows: &[Value],
         f: impl FnOnce(&Scope<'_>) -> R,
@@ -124,12 +124,12 @@ impl<'a> Around<'a> {
         let mut small: [&[Value]; SMALL] = [&[]; SMALL];
         let large: Vec<&[Value]>;
         let rows = if bound.len() <= SMALL {
-            for (place, b) in small.iter_mut().zip(bound) {
-                *place = b.values();
+            for (slot, b) in small.iter_mut().zip(bound) {
+                *slot = b.values();
             }
             &small[..bound.len()]
         } else {
-            large = bound.iter().map(Bound::values).collect();
+            large = bound.iter().map(BoundRow::values).collect();
             &large[..]
         };
         f(&Scope {

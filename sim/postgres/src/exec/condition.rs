@@ -3,30 +3,30 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_engine::trace::{Condition, Learned};
+use rowlock_engine::trace::{PredicateResult, ScanPredicate};
 use rowlock_model::{DbError, Row, Value};
 
-use super::bound::{Around, Bound};
-use super::order::Order;
-use super::partition::ancestors_row;
+use super::bound::{BoundRow, OuterScope};
+use super::order::RowComparator;
+use super::partition::to_ancestor_row;
 use super::{Exec, walk};
 use rowlock_sql_postgres::plan::expr::{self, Expr, Host, HostFunction, Scope, SystemColumn};
 use rowlock_sql_postgres::plan::query::{Conjunct, Query, RangeKind, Select, Source, SubPlan};
 
 /// The search of one entry, for one combination of rows of others.
-pub(super) struct Searching {
+pub(super) struct ScanState {
     pub(super) entry: usize,
     /// Which entries are bound, a bit each.
-    pub(super) have: u64,
-    pub(super) bound: Vec<Bound>,
+    pub(super) bound_entries: u64,
+    pub(super) bound: Vec<BoundRow>,
 }
 
 /// A query that has not taken all rows of its source.
 #[derive(Clone, Debug)]
-pub(super) struct Cut {
+pub(super) struct Cutoff {
     /// What it sorts by, in the places that `order` names.
     pub(super) keys: Vec<Expr>,
-    pub(super) order: Order,
+    pub(super) order: RowComparator,
     /// The last row that it has taken, if only those before it matter.
     pub(super) last: Option<Row>,
 }
@@ -40,7 +40,7 @@ struct Level {
 
 /// A search with all that its expressions may read.
 #[derive(Debug)]
-struct Kept {
+struct CapturedPredicate {
     entry: usize,
     /// What a row must pass.
     tests: Vec<Expr>,
@@ -48,39 +48,50 @@ struct Kept {
     others: Vec<Expr>,
     /// `LATERAL` may look at any of its columns.
     is_lateral: bool,
-    cut: Option<Cut>,
+    cut: Option<Cutoff>,
     /// Outermost first; the last one is that of the search.
     levels: Vec<Level>,
     params: Vec<Value>,
     /// Values of functions, and of sub-selects, that have one for the whole statement.
     calls: Vec<(HostFunction, Value)>,
-    once: Vec<Option<Arc<[Row]>>>,
+    init_plan_results: Vec<Option<Arc<[Row]>>>,
 }
 
-fn unknown() -> DbError {
+fn not_evaluable() -> DbError {
     DbError::unsupported("more than the row here", None)
 }
 
-impl Host for &Kept {
+impl Host for &CapturedPredicate {
     type Error = DbError;
 
     fn call(&mut self, function: HostFunction, _: &[Value]) -> Result<Value, DbError> {
         let known = self.calls.iter().find(|(called, _)| *called == function);
-        known.map(|(_, value)| value.clone()).ok_or_else(unknown)
+        known
+            .map(|(_, value)| value.clone())
+            .ok_or_else(not_evaluable)
     }
 
-    fn rows(&mut self, plan: &SubPlan, _: &Scope<'_>) -> Result<Arc<[Row]>, DbError> {
-        let known = self.once.get(plan.id.0 as usize).cloned().flatten();
-        known.ok_or_else(unknown)
+    fn subquery_rows(&mut self, plan: &SubPlan, _: &Scope<'_>) -> Result<Arc<[Row]>, DbError> {
+        let known = self
+            .init_plan_results
+            .get(plan.id.0 as usize)
+            .cloned()
+            .flatten();
+        known.ok_or_else(not_evaluable)
     }
 
-    fn system(&mut self, _: SystemColumn, _: usize, _: &Scope<'_>) -> Result<Value, DbError> {
-        Err(unknown())
+    fn read_system_column(
+        &mut self,
+        _: SystemColumn,
+        _: usize,
+        _: &Scope<'_>,
+    ) -> Result<Value, DbError> {
+        Err(not_evaluable())
     }
 }
 
-impl Kept {
-    fn learn(&self, row: &Row) -> Learned {
+impl CapturedPredicate {
+    fn observe(&self, row: &Row) -> PredicateResult {
         let mut open: Vec<&Expr> = self.others.iter().collect();
         for test in &self.tests {
             match self.value(test, row, 0, None) {
@@ -89,7 +100,7 @@ impl Kept {
                 None => open.push(test),
             }
         }
-        if let Some(Cut { keys, order, last }) = &self.cut {
+        if let Some(Cutoff { keys, order, last }) = &self.cut {
             let of = |row| -> Option<Vec<Value>> {
                 keys.iter()
                     .map(|key| self.value(key, row, 0, None))
@@ -105,7 +116,7 @@ impl Kept {
         if self.is_lateral {
             return Some(row.to_vec());
         }
-        let columns = Mentions::of(open).columns.into_iter();
+        let columns = References::collect(open).columns.into_iter();
         let own = columns.filter(|(entry, _)| *entry == self.entry);
         Some(own.filter_map(|(_, at)| row.get(at).cloned()).collect())
     }
@@ -134,7 +145,7 @@ impl Kept {
 
 /// What stands in some expressions.
 #[derive(Default)]
-struct Mentions {
+struct References {
     /// Entries and columns. Inside of sub-selects, those of any level around.
     columns: Vec<(usize, usize)>,
     functions: Vec<HostFunction>,
@@ -142,9 +153,9 @@ struct Mentions {
     depth: u32,
 }
 
-impl Mentions {
-    fn of<'e>(exprs: impl IntoIterator<Item = &'e Expr>) -> Mentions {
-        let mut found = Mentions::default();
+impl References {
+    fn collect<'e>(exprs: impl IntoIterator<Item = &'e Expr>) -> References {
+        let mut found = References::default();
         for e in exprs {
             walk::expr(&mut found, e);
         }
@@ -153,11 +164,11 @@ impl Mentions {
 }
 
 /// The entries and columns that the order of a query follows from.
-pub(super) fn sorted_by(query: &Query, select: &Select) -> Vec<(usize, usize)> {
-    Mentions::of(query.sort.iter().map(|key| &select.targets[key.target])).columns
+pub(super) fn sort_columns(query: &Query, select: &Select) -> Vec<(usize, usize)> {
+    References::collect(query.sort.iter().map(|key| &select.targets[key.target])).columns
 }
 
-impl walk::Visitor for Mentions {
+impl walk::Visitor for References {
     fn expr(&mut self, e: &Expr) {
         match e {
             Expr::Column {
@@ -186,16 +197,16 @@ impl Exec<'_> {
     pub(super) fn conditions(
         &mut self,
         source: &Source,
-        search: &Searching,
-        cut: Option<&Cut>,
-        around: Around<'_>,
-    ) -> Vec<(u32, Condition)> {
-        let kept = Rc::new(self.keep(source, search, cut, around));
-        let shown = format!("{kept:?}");
+        search: &ScanState,
+        cutoff: Option<&Cutoff>,
+        outer: OuterScope<'_>,
+    ) -> Vec<(u32, ScanPredicate)> {
+        let captured = Rc::new(self.capture_predicate(source, search, cutoff, outer));
+        let shown = format!("{captured:?}");
         let condition = |map: Option<&[usize]>| {
-            let (kept, map) = (Rc::clone(&kept), map.map(<[usize]>::to_vec));
-            Condition::new(&shown, move |row| {
-                kept.learn(&ancestors_row(map.as_deref(), row))
+            let (captured, map) = (Rc::clone(&captured), map.map(<[usize]>::to_vec));
+            ScanPredicate::new(&shown, move |row| {
+                captured.observe(&to_ancestor_row(map.as_deref(), row))
             })
         };
         let entry = &source.range[search.entry];
@@ -211,17 +222,17 @@ impl Exec<'_> {
         }
     }
 
-    fn keep(
+    fn capture_predicate(
         &mut self,
         source: &Source,
-        search: &Searching,
-        cut: Option<&Cut>,
-        around: Around<'_>,
-    ) -> Kept {
-        let (tests, others) = tests_of(source, search);
-        let keys = cut.iter().flat_map(|cut| &cut.keys);
-        let functions = Mentions::of(tests.iter().chain(keys)).functions;
-        let mut levels: Vec<Level> = around.with(&search.bound, |scope| {
+        search: &ScanState,
+        cutoff: Option<&Cutoff>,
+        outer: OuterScope<'_>,
+    ) -> CapturedPredicate {
+        let (tests, others) = scan_conditions(source, search);
+        let keys = cutoff.iter().flat_map(|cutoff| &cutoff.keys);
+        let functions = References::collect(tests.iter().chain(keys)).functions;
+        let mut levels: Vec<Level> = outer.with_scope(&search.bound, |scope| {
             let level = |scope: &Scope<'_>| Level {
                 rows: scope.rows.iter().map(|row| Row::from(*row)).collect(),
                 group: scope.group.to_vec(),
@@ -233,35 +244,35 @@ impl Exec<'_> {
         levels.reverse();
         let call = |function| {
             let micros = match function {
-                HostFunction::TransactionTimestamp => self.moment.transaction_micros,
-                HostFunction::StatementTimestamp => self.moment.statement_micros,
+                HostFunction::TransactionTimestamp => self.context.transaction_micros,
+                HostFunction::StatementTimestamp => self.context.statement_micros,
                 _ => return None,
             };
             // The search depends on the clock, also if no row was there to be compared with it.
             self.store.now_micros();
             Some((function, Value::TimestampTz(micros)))
         };
-        Kept {
+        CapturedPredicate {
             entry: search.entry,
             tests,
             others,
             is_lateral: source.range[search.entry..]
                 .iter()
                 .any(|entry| entry.lateral),
-            cut: cut.cloned(),
+            cut: cutoff.cloned(),
             levels,
-            params: around.params.to_vec(),
+            params: outer.params.to_vec(),
             calls: functions.into_iter().filter_map(call).collect(),
-            once: self.once.clone(),
+            init_plan_results: self.init_plan_results.clone(),
         }
     }
 }
 
 /// The conditions that a row of the search must pass to make any difference, and the others that look at it.
-fn tests_of(source: &Source, search: &Searching) -> (Vec<Expr>, Vec<Expr>) {
+fn scan_conditions(source: &Source, search: &ScanState) -> (Vec<Expr>, Vec<Expr>) {
     let here = 1u64 << search.entry;
-    let (mut tests, mut others) = source.conditions_of(search.entry);
-    others.extend(tests.extract_if(.., |c| c.uses & !(search.have | here) != 0));
+    let (mut tests, mut others) = source.split_conditions(search.entry);
+    others.extend(tests.extract_if(.., |c| c.uses & !(search.bound_entries | here) != 0));
     let own = |all: Vec<&Conjunct>| {
         let own = all.into_iter().filter(|c| c.uses & here != 0);
         own.map(|c| c.expr.clone()).collect()

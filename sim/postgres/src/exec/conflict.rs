@@ -7,36 +7,36 @@
 
 use rowlock_model::Row;
 
-use super::bound::{Around, Bound};
-use super::foreign_key::Event;
+use super::bound::{BoundRow, OuterScope};
+use super::foreign_key::RowEvent;
 use super::partition::Leaf;
-use super::trigger::{Action, columns_set};
-use super::write::{Replaced, set_strength};
+use super::trigger::{TriggerOp, assigned_columns};
+use super::write::{RowWriteResult, lock_mode_for_assignments};
 use super::{Exec, Stop, walk};
-use crate::{Birth, Follow, LockOutcome, UniqueCheck, VersionId, WaitPolicy, errors};
+use crate::{Creation, Follow, LockOutcome, UniqueCheck, VersionId, WaitPolicy, errors};
 use rowlock_sql_postgres::plan::catalog::{Index, Table};
 use rowlock_sql_postgres::plan::expr;
 use rowlock_sql_postgres::plan::write::{ConflictAction, OnConflict};
 
 /// What came of a speculative insertion.
-enum Speculation {
+enum SpeculativeInsert {
     /// The row is there.
-    Stored(VersionId),
+    Inserted(VersionId),
     /// Another row has the key.
-    Taken,
+    Conflict,
     /// An `EXCLUDE` constraint forbids it.
     Excluded,
 }
 
 impl Exec<'_> {
     /// Inserts a row or does what the conflict clause says. Returns the version that was written.
-    pub(super) fn insert_or(
+    pub(super) fn insert_on_conflict(
         &mut self,
         root: &Table,
         leaf: &Leaf,
         conflict: &OnConflict,
         row: &Row,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Option<VersionId>, Stop> {
         let table = &*leaf.table;
         let arbiters: Vec<usize> = if conflict.arbiters.is_empty() {
@@ -47,63 +47,65 @@ impl Exec<'_> {
                 .filter(|i| table.indexes[*i].unique)
                 .collect()
         } else {
-            self.own_arbiters(root, table, &conflict.arbiters)
+            self.partition_arbiters(root, table, &conflict.arbiters)
         };
         loop {
-            match self.holder_of_key(table, &arbiters, row, around)? {
+            match self.find_conflicting_row(table, &arbiters, row, outer)? {
                 None => {
                     // Without a target, `DO NOTHING` is about every constraint.
                     let lenient = conflict.arbiters.is_empty();
-                    match self.speculate(table, &arbiters, row, lenient, around)? {
-                        Speculation::Stored(version) => return Ok(Some(version)),
-                        Speculation::Excluded => return Ok(None),
-                        Speculation::Taken => {}
+                    match self.insert_speculatively(table, &arbiters, row, lenient, outer)? {
+                        SpeculativeInsert::Inserted(version) => return Ok(Some(version)),
+                        SpeculativeInsert::Excluded => return Ok(None),
+                        SpeculativeInsert::Conflict => {}
                     }
                 }
                 Some(existing) => match &conflict.action {
                     ConflictAction::Nothing => {
-                        self.must_see(existing)?;
+                        self.check_conflict_visible(existing)?;
                         return Ok(None);
                     }
                     ConflictAction::Update { set, filter } => {
-                        let set = &*leaf.own_set(set);
+                        let set = &*leaf.to_leaf_assignments(set);
                         if !self.lock_existing(table, set, existing)? {
                             continue;
                         }
-                        self.must_see(existing)?;
+                        self.check_conflict_visible(existing)?;
                         self.trace_conflict(existing);
                         let bound = [
-                            self.bind_of(leaf, existing),
-                            Bound::computed(leaf.ancestors_row(row)),
+                            self.bind_for_leaf(leaf, existing),
+                            BoundRow::computed(leaf.to_ancestor_row(row)),
                         ];
                         if let Some(filter) = filter {
-                            let passes =
-                                around.with(&bound, |scope| expr::test(filter, scope, self))?;
+                            let passes = outer
+                                .with_scope(&bound, |scope| expr::test(filter, scope, self))?;
                             if passes != Some(true) {
                                 return Ok(None);
                             }
                         }
                         let old = self.store.row(existing).to_vec();
-                        let new = self.assigned(set, old, &bound, around)?;
+                        let new = self.apply_assignments(set, old, &bound, outer)?;
                         let old = Row::clone(self.store.row(existing));
-                        let columns = columns_set(set);
+                        let columns = assigned_columns(set);
                         let new =
-                            self.before_row(table, Action::Update, &columns, Some(&old), new)?;
+                            self.before_row(table, TriggerOp::Update, &columns, Some(&old), new)?;
                         let Some(new) = new else {
                             return Ok(None);
                         };
                         if table.id != root.id {
                             let mut whole = new.clone();
-                            self.generate(table, &mut whole, around)?;
-                            if !self.belongs(table, &whole.into())? {
-                                return Err(errors::upsert_moves().into());
+                            self.compute_generated(table, &mut whole, outer)?;
+                            if !self.satisfies_partition(table, &whole.into())? {
+                                return Err(errors::upsert_changes_partition().into());
                             }
                         }
-                        let new = self.finish_row(table, new, around)?;
-                        return match self.replace(table, set, existing, new, around)? {
-                            Replaced::Done(version) => Ok(Some(version)),
-                            Replaced::Skip | Replaced::Gone | Replaced::Again => Ok(None),
-                            Replaced::Newer(_) => continue,
+                        let new = self.finish_row(table, new, outer)?;
+                        return match self.replace(table, set, existing, new, outer)? {
+                            RowWriteResult::Done(version) => Ok(Some(version)),
+                            RowWriteResult::Skip
+                            | RowWriteResult::Deleted
+                            | RowWriteResult::SelfModified => Ok(None),
+                            RowWriteResult::Newer(_) => continue,
                         };
                     }
                 },
@@ -112,16 +114,16 @@ impl Exec<'_> {
     }
 
     /// The positions of a partition's indexes that belong to those of the partitioned table.
-    fn own_arbiters(&self, root: &Table, table: &Table, arbiters: &[usize]) -> Vec<usize> {
+    fn partition_arbiters(&self, root: &Table, table: &Table, arbiters: &[usize]) -> Vec<usize> {
         if root.id == table.id {
             return arbiters.to_vec();
         }
-        let wanted: Vec<_> = arbiters.iter().map(|a| root.indexes[*a].id).collect();
+        let root_ids: Vec<_> = arbiters.iter().map(|a| root.indexes[*a].id).collect();
         let chain = self.ancestors(table.id);
         let belongs = |index: &&Index| {
             let mut at = index.parent;
             while let Some(id) = at {
-                if wanted.contains(&id) {
+                if root_ids.contains(&id) {
                     return true;
                 }
                 let mut indexes = chain.iter().flat_map(|t| &t.indexes);
@@ -137,16 +139,16 @@ impl Exec<'_> {
 
     /// The live row that has the key of `row` in one of the indexes, if there is one. Waits for
     /// transactions that decide it.
-    fn holder_of_key(
+    fn find_conflicting_row(
         &mut self,
         table: &Table,
         arbiters: &[usize],
         row: &Row,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Option<VersionId>, Stop> {
         for &arbiter in arbiters {
             let index = &table.indexes[arbiter];
-            let Some(key) = self.index_key(index, row, around)? else {
+            let Some(key) = self.index_key(index, row, outer)? else {
                 continue;
             };
             if index.keys.iter().any(|k| walk::calls_routine(&k.expr)) {
@@ -154,7 +156,7 @@ impl Exec<'_> {
                 while let Some((found, depends)) = self.store.peek_unique(self.run, index.id, &key)
                 {
                     let existing = Row::clone(self.store.row(found));
-                    self.index_key(index, &existing, around)?;
+                    self.index_key(index, &existing, outer)?;
                     if !depends {
                         return Ok(Some(found));
                     }
@@ -172,35 +174,35 @@ impl Exec<'_> {
     }
 
     /// Stores the row, unless another one took an arbiter's key meanwhile.
-    fn speculate(
+    fn insert_speculatively(
         &mut self,
         table: &Table,
         arbiters: &[usize],
         row: &Row,
         lenient: bool,
-        around: Around<'_>,
-    ) -> Result<Speculation, Stop> {
-        self.note_insert(table)?;
+        outer: OuterScope<'_>,
+    ) -> Result<SpeculativeInsert, Stop> {
+        self.check_insert_conflict(table)?;
         let version = self
             .store
             .insert(self.run, &self.snapshot, table.id, Row::clone(row));
         self.store.set_speculative(self.run, version, true);
         if self
-            .index_row(table, row, version, None, arbiters, around)?
+            .insert_index_entries(table, row, version, None, arbiters, outer)?
             .is_some()
         {
             self.store.retract(self.run, version);
-            return Ok(Speculation::Taken);
+            return Ok(SpeculativeInsert::Conflict);
         }
-        if self.check_exclusions(table, row, version, lenient, around)? {
+        if self.check_exclusions(table, row, version, lenient, outer)? {
             self.store.retract(self.run, version);
-            return Ok(Speculation::Excluded);
+            return Ok(SpeculativeInsert::Excluded);
         }
         self.store.set_speculative(self.run, version, false);
         self.wrote = true;
-        self.queue(table, Event::Insert(Row::clone(row)), version);
-        self.after_row(table, Action::Insert, &[], None, Some(row))?;
-        Ok(Speculation::Stored(version))
+        self.queue(table, RowEvent::Insert(Row::clone(row)), version);
+        self.after_row(table, TriggerOp::Insert, &[], None, Some(row))?;
+        Ok(SpeculativeInsert::Inserted(version))
     }
 
     /// Locks the row that has the key; `false` if it changed meanwhile.
@@ -214,7 +216,7 @@ impl Exec<'_> {
             self.run,
             &self.snapshot,
             existing,
-            set_strength(table, set),
+            lock_mode_for_assignments(table, set),
             WaitPolicy::Block,
             Follow::NONE,
         )?;
@@ -223,10 +225,12 @@ impl Exec<'_> {
             LockOutcome::Invisible | LockOutcome::SelfModified(_) => {
                 Err(errors::upsert_twice().into())
             }
-            LockOutcome::Updated | LockOutcome::LockedNewer(_) if self.keeps_snapshot() => {
+            LockOutcome::Updated | LockOutcome::LockedNewer(_)
+                if self.uses_transaction_snapshot() =>
+            {
                 Err(errors::concurrent_update().into())
             }
-            LockOutcome::Deleted if self.keeps_snapshot() => {
+            LockOutcome::Deleted if self.uses_transaction_snapshot() => {
                 Err(errors::concurrent_delete().into())
             }
             LockOutcome::Updated | LockOutcome::LockedNewer(_) | LockOutcome::Deleted => Ok(false),
@@ -236,12 +240,14 @@ impl Exec<'_> {
 
     /// REPEATABLE READ: a row that decides the outcome must be in the snapshot, or be the
     /// transaction's own.
-    fn must_see(&mut self, existing: VersionId) -> Result<(), Stop> {
-        if !self.keeps_snapshot() || self.store.visible(self.session, &self.snapshot, existing) {
+    fn check_conflict_visible(&mut self, existing: VersionId) -> Result<(), Stop> {
+        if !self.uses_transaction_snapshot()
+            || self.store.visible(self.session, &self.snapshot, existing)
+        {
             return Ok(());
         }
-        let own = match self.store.version(existing).birth {
-            Birth::Running { owner, .. } => owner.session == self.session,
+        let own = match self.store.version(existing).creation {
+            Creation::InProgress { owner, .. } => owner.session == self.session,
             _ => false,
         };
         if own {

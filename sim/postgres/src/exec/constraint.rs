@@ -3,7 +3,7 @@
 use rowlock_engine::clock;
 use rowlock_model::{Row, Value};
 
-use super::bound::{Around, Bound};
+use super::bound::{BoundRow, OuterScope};
 use super::{Exec, Stop, walk};
 use crate::{IndexKeyValues, RowLock, UniqueCheck, VersionId, errors};
 use rowlock_sql_postgres::plan::catalog::{Exclusion, Index, Table};
@@ -16,23 +16,23 @@ impl Exec<'_> {
         &mut self,
         table: &Table,
         mut row: Vec<Value>,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Row, Stop> {
-        self.generate(table, &mut row, around)?;
+        self.compute_generated(table, &mut row, outer)?;
         let row: Row = row.into();
         if table.partition.is_some() {
-            self.refuse_stranger(table, &row)?;
+            self.check_partition_constraint(table, &row)?;
         }
-        self.check_row(table, &row, around)?;
+        self.check_row(table, &row, outer)?;
         Ok(row)
     }
 
     /// Computes generated columns.
-    pub(super) fn generate(
+    pub(super) fn compute_generated(
         &mut self,
         table: &Table,
         row: &mut [Value],
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<(), Stop> {
         if table.columns.iter().all(|c| c.generated.is_none()) {
             return Ok(());
@@ -40,14 +40,14 @@ impl Exec<'_> {
         let old: Row = row.to_vec().into();
         for (i, column) in table.columns.iter().enumerate() {
             if let Some(generated) = &column.generated {
-                row[i] = self.of_row(generated, &old, around)?;
+                row[i] = self.eval_on_row(generated, &old, outer)?;
             }
         }
         Ok(())
     }
 
     /// Checks `NOT NULL`, by column, then `CHECK`, by name.
-    fn check_row(&mut self, table: &Table, row: &Row, around: Around<'_>) -> Result<(), Stop> {
+    fn check_row(&mut self, table: &Table, row: &Row, outer: OuterScope<'_>) -> Result<(), Stop> {
         for (column, value) in table.columns.iter().zip(row.iter()) {
             if column.not_null && value.is_null() && !column.dropped {
                 let shown = failing_row(table, row);
@@ -55,8 +55,9 @@ impl Exec<'_> {
             }
         }
         for check in &table.checks {
-            let scope_row = [Bound::computed(Row::clone(row))];
-            let holds = around.with(&scope_row, |scope| expr::test(&check.expr, scope, self))?;
+            let scope_row = [BoundRow::computed(Row::clone(row))];
+            let holds =
+                outer.with_scope(&scope_row, |scope| expr::test(&check.expr, scope, self))?;
             if holds == Some(false) {
                 let shown = failing_row(table, row);
                 return Err(errors::check(&table.name, &check.name, &shown).into());
@@ -66,11 +67,11 @@ impl Exec<'_> {
     }
 
     /// An expression over one row at entry 0.
-    pub(super) fn of_row(
+    pub(super) fn eval_on_row(
         &mut self,
         e: &expr::Expr,
         row: &Row,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Value, Stop> {
         if let expr::Expr::Column {
             level: 0,
@@ -80,8 +81,8 @@ impl Exec<'_> {
         {
             return Ok(row[*column as usize].clone());
         }
-        let bound = [Bound::computed(Row::clone(row))];
-        around.with(&bound, |scope| Ok(expr::eval(e, scope, self)?.into_owned()))
+        let bound = [BoundRow::computed(Row::clone(row))];
+        outer.with_scope(&bound, |scope| Ok(expr::eval(e, scope, self)?.into_owned()))
     }
 
     /// The key of a row in an index; `None` if a partial index leaves it out.
@@ -89,21 +90,21 @@ impl Exec<'_> {
         &mut self,
         index: &Index,
         row: &Row,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Option<IndexKeyValues>, Stop> {
         if let Some(predicate) = &index.predicate {
-            let bound = [Bound::computed(Row::clone(row))];
-            let holds = around.with(&bound, |scope| expr::test(predicate, scope, self))?;
+            let bound = [BoundRow::computed(Row::clone(row))];
+            let holds = outer.with_scope(&bound, |scope| expr::test(predicate, scope, self))?;
             if holds != Some(true) {
                 return Ok(None);
             }
         }
         if let [key] = &index.keys[..] {
-            return Ok(Some([self.of_row(&key.expr, row, around)?].into()));
+            return Ok(Some([self.eval_on_row(&key.expr, row, outer)?].into()));
         }
         let mut values = Vec::with_capacity(index.keys.len());
         for key in &index.keys {
-            values.push(self.of_row(&key.expr, row, around)?);
+            values.push(self.eval_on_row(&key.expr, row, outer)?);
         }
         Ok(Some(values.into()))
     }
@@ -111,14 +112,14 @@ impl Exec<'_> {
     /// Adds a new version to every index of its table; `chain` is the version before it, if no indexed
     /// column changed. Returns the first index (by position) among
     /// `lenient` in which the key is taken; any other taken key is an error.
-    pub(super) fn index_row(
+    pub(super) fn insert_index_entries(
         &mut self,
         table: &Table,
         row: &Row,
         version: VersionId,
         chain: Option<VersionId>,
         lenient: &[usize],
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Option<usize>, Stop> {
         for (i, index) in table.indexes.iter().enumerate() {
             let calls = || index.keys.iter().any(|k| walk::calls_routine(&k.expr));
@@ -126,7 +127,7 @@ impl Exec<'_> {
             let key = match chain.and_then(|old| self.store.key_of(index.id, old)) {
                 Some(key) => Some(key),
                 None if chain.is_some() && calls() => None,
-                None => self.index_key(index, row, around)?,
+                None => self.index_key(index, row, outer)?,
             };
             let Some(key) = key else {
                 continue;
@@ -150,7 +151,7 @@ impl Exec<'_> {
                 if lenient.contains(&i) {
                     return Ok(Some(i));
                 }
-                let (columns, values) = shown_key(table, index, &key);
+                let (columns, values) = format_key(table, index, &key);
                 return Err(errors::unique(&index.name, &columns, &values).into());
             }
         }
@@ -223,7 +224,7 @@ pub(super) fn failing_row(table: &Table, row: &[Value]) -> String {
 }
 
 /// A key as the DETAIL of 23505 shows it: the columns and the values.
-pub(super) fn shown_key(table: &Table, index: &Index, key: &[Value]) -> (String, String) {
+pub(super) fn format_key(table: &Table, index: &Index, key: &[Value]) -> (String, String) {
     let columns: Vec<String> = index
         .keys
         .iter()
@@ -247,8 +248,8 @@ pub(super) fn output_text(value: &Value, ty: Type) -> String {
         (Value::Null, _) => "null".to_owned(),
         (Value::Bool(b), _) => if *b { "t" } else { "f" }.to_owned(),
         _ => {
-            if value.is_instant() {
-                clock::see();
+            if value.has_finite_timestamp() {
+                clock::mark_observed();
             }
             value.to_string()
         }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use rowlock_model::Row;
 
-use super::bound::Around;
-use super::order::Group;
+use super::bound::OuterScope;
+use super::order::GroupKey;
 use super::select::RowSink;
 use super::{Exec, Flow, Stop};
 use rowlock_sql_postgres::plan::query::{Cte, CteBody, CteId};
@@ -26,30 +26,32 @@ pub(super) enum CteState {
     /// Its rows.
     Rows(Rc<[Row]>),
     /// It went to its only reader; if the reader stopped early, the rest was not computed.
-    Gone,
+    Consumed,
 }
 
 impl Exec<'_> {
     /// A query begins: what its `WITH` names is not read yet.
-    pub(super) fn open_ctes(&mut self, with: &[Cte], around: Around<'_>) {
+    pub(super) fn open_ctes(&mut self, with: &[Cte], outer: OuterScope<'_>) {
         for cte in with {
-            let place = cte.id.0 as usize;
-            if self.ctes.len() <= place {
-                self.ctes.resize(place + 1, CteState::Closed);
+            let index = cte.id.0 as usize;
+            if self.ctes.len() <= index {
+                self.ctes.resize(index + 1, CteState::Closed);
             }
-            self.ctes[place] = CteState::Unread(around.depth());
+            self.ctes[index] = CteState::Unread(outer.depth());
         }
     }
 
     /// Runs the data-modifying expressions of `with` that nobody has read, the last one first.
-    pub(super) fn finish_ctes(&mut self, with: &[Cte], around: Around<'_>) -> Result<(), Stop> {
+    pub(super) fn finish_ctes(&mut self, with: &[Cte], outer: OuterScope<'_>) -> Result<(), Stop> {
         for cte in with.iter().rev() {
             if matches!(cte.body, CteBody::Write(_))
                 && matches!(self.ctes[cte.id.0 as usize], CteState::Unread(_))
             {
-                let scope = around.scope();
-                self.cte_body(cte, Around::inside(&scope), &mut |_, _| Ok(Flow::More))?;
-                self.ctes[cte.id.0 as usize] = CteState::Gone;
+                let scope = outer.scope();
+                self.cte_body(cte, OuterScope::nested_in(&scope), &mut |_, _| {
+                    Ok(Flow::Continue)
+                })?;
+                self.ctes[cte.id.0 as usize] = CteState::Consumed;
             }
         }
         Ok(())
@@ -59,85 +61,94 @@ impl Exec<'_> {
     pub(super) fn cte_rows(
         &mut self,
         id: CteId,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
-        let place = id.0 as usize;
-        let depth = match &self.ctes[place] {
+        let index = id.0 as usize;
+        let depth = match &self.ctes[index] {
             CteState::Rows(rows) => {
                 let rows = Rc::clone(rows);
                 for row in rows.iter() {
-                    if sink(self, Row::clone(row))? == Flow::Enough {
-                        return Ok(Flow::Enough);
+                    if sink(self, Row::clone(row))? == Flow::Done {
+                        return Ok(Flow::Done);
                     }
                 }
-                return Ok(Flow::More);
+                return Ok(Flow::Continue);
             }
             CteState::Unread(depth) => *depth,
-            CteState::Closed | CteState::Gone => {
+            CteState::Closed | CteState::Consumed => {
                 unreachable!("a common table expression is read out of place: {id:?}")
             }
         };
-        let cte = Arc::clone(&self.info.ctes[place]);
+        let cte = Arc::clone(&self.info.ctes[index]);
         // The reader may stand deeper than the query that holds the expression.
-        let mut holder = around;
-        for _ in depth..around.depth() {
-            holder.outer = holder.outer.and_then(|scope| scope.outer);
+        let mut defining = outer;
+        for _ in depth..outer.depth() {
+            defining.outer = defining.outer.and_then(|scope| scope.outer);
         }
-        let scope = holder.scope();
-        let inside = Around::inside(&scope);
+        let scope = defining.scope();
+        let inside = OuterScope::nested_in(&scope);
         if let CteBody::Recursive { first, next, all } = &cte.body {
-            let rows = self.recursive_rows(place, first, next, *all, inside)?;
-            self.ctes[place] = CteState::Rows(rows);
-            return self.cte_rows(id, around, sink);
+            let rows = self.recursive_rows(index, first, next, *all, inside)?;
+            self.ctes[index] = CteState::Rows(rows);
+            return self.cte_rows(id, outer, sink);
         }
-        if self.info.readers[place] > 1 {
+        if self.info.readers[index] > 1 {
             let mut rows = Vec::new();
             self.cte_body(&cte, inside, &mut |_, row| {
                 rows.push(row);
-                Ok(Flow::More)
+                Ok(Flow::Continue)
             })?;
-            self.ctes[place] = CteState::Rows(rows.into());
-            return self.cte_rows(id, around, sink);
+            self.ctes[index] = CteState::Rows(rows.into());
+            return self.cte_rows(id, outer, sink);
         }
         // The only reader may read again (an inner side of a join): its rows are kept.
         let writes = matches!(cte.body, CteBody::Write(_));
         let mut rows = Vec::new();
-        let mut refused = false;
+        let mut reader_done = false;
         self.cte_body(&cte, inside, &mut |exec, row| {
             rows.push(Row::clone(&row));
-            if !refused && sink(exec, row)? == Flow::Enough {
-                refused = true;
+            if !reader_done && sink(exec, row)? == Flow::Done {
+                reader_done = true;
             }
-            Ok(if refused && !writes {
-                Flow::Enough
+            Ok(if reader_done && !writes {
+                Flow::Done
             } else {
-                Flow::More
+                Flow::Continue
             })
         })?;
-        self.ctes[place] = if refused && !writes {
-            CteState::Gone
+        self.ctes[index] = if reader_done && !writes {
+            CteState::Consumed
         } else {
             CteState::Rows(rows.into())
         };
-        Ok(if refused { Flow::Enough } else { Flow::More })
+        Ok(if reader_done {
+            Flow::Done
+        } else {
+            Flow::Continue
+        })
     }
 
-    fn cte_body(&mut self, cte: &Cte, around: Around<'_>, sink: RowSink<'_>) -> Result<Flow, Stop> {
+    fn cte_body(
+        &mut self,
+        cte: &Cte,
+        outer: OuterScope<'_>,
+        sink: RowSink<'_>,
+    ) -> Result<Flow, Stop> {
         match &cte.body {
-            CteBody::Query(query) => self.query(query, around, sink),
-            CteBody::Write(write) => self.write(write, around, sink).map(|_| Flow::More),
+            CteBody::Query(query) => self.query(query, outer, sink),
+            CteBody::Write(write) => self.write(write, outer, sink).map(|_| Flow::Continue),
             CteBody::Recursive { .. } => unreachable!("computed by its own rule"),
         }
     }
 
     fn recursive_rows(
         &mut self,
-        place: usize,
+        index: usize,
         first: &rowlock_sql_postgres::plan::query::Query,
         next: &rowlock_sql_postgres::plan::query::Query,
         all: bool,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Rc<[Row]>, Stop> {
         let mut seen = std::collections::BTreeSet::new();
         let mut fresh = |rows: Vec<Row>| -> Vec<Row> {
@@ -145,14 +156,14 @@ impl Exec<'_> {
                 return rows;
             }
             rows.into_iter()
-                .filter(|row| seen.insert(Group(row.to_vec())))
+                .filter(|row| seen.insert(GroupKey(row.to_vec())))
                 .collect()
         };
-        let mut round = fresh(self.all_rows(first, around)?);
+        let mut round = fresh(self.all_rows(first, outer)?);
         let mut rows = round.clone();
         while !round.is_empty() {
-            self.ctes[place] = CteState::Rows(round.into());
-            round = fresh(self.all_rows(next, around)?);
+            self.ctes[index] = CteState::Rows(round.into());
+            round = fresh(self.all_rows(next, outer)?);
             rows.extend(round.iter().cloned());
         }
         Ok(rows.into())

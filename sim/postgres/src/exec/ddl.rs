@@ -8,16 +8,16 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
 
-use super::bound::{Around, Bound};
-use super::constraint::{output_text, shown_key};
-use super::run::Done;
+use super::bound::{BoundRow, OuterScope};
+use super::constraint::{format_key, output_text};
+use super::run::ExecResult;
 use super::{Exec, Stop};
-use crate::session::state::Block;
+use crate::session::state::BlockState;
 use crate::storage::catalog::{Edit, NewName, Schema, temporary_schema};
-use crate::{Entry, IndexShape, LockMode, RelId, Tag, VersionId, compare_values, errors};
+use crate::{Entry, IndexSpec, LockMode, RelId, Tag, VersionId, compare_values, errors};
 use rowlock_sql_postgres::plan::catalog::TEMPORARY;
 use rowlock_sql_postgres::plan::catalog::{
-    Check, Column, Counted, EnumType, ForeignKey, Index, IndexMethod, Sequence, Table,
+    Check, Column, EnumType, ForeignKey, Index, IndexMethod, Sequence, Table, TableStats,
 };
 use rowlock_sql_postgres::plan::cost::estimated_rows;
 use rowlock_sql_postgres::plan::ddl::{AlterTable, Ddl, NewForeignKey};
@@ -37,7 +37,7 @@ fn is_small(rows: usize, columns: usize) -> bool {
 }
 
 /// Outside any row.
-const NOWHERE: Around<'static> = Around {
+const EMPTY_SCOPE: OuterScope<'static> = OuterScope {
     params: &[],
     outer: None,
 };
@@ -63,7 +63,7 @@ pub(super) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
                 }
             }
             let keys = foreign_keys.iter().filter_map(|key| key.parent.as_ref());
-            locks.extend(keys.flat_map(|parent| referred(schema, parent)));
+            locks.extend(keys.flat_map(|parent| referenced_table_locks(schema, parent)));
             locks
         }
         Ddl::CreateIndex {
@@ -92,7 +92,7 @@ pub(super) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
             let own = actions.iter().map(needs).max();
             let others = actions.iter().flat_map(|action| match action {
                 AlterTable::AddForeignKey(key) => match &key.parent {
-                    Some(parent) => referred(schema, parent),
+                    Some(parent) => referenced_table_locks(schema, parent),
                     None => Vec::new(),
                 },
                 AlterTable::Validate { parent, .. } => parent
@@ -107,7 +107,7 @@ pub(super) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
                     let mut locks = vec![(partition.id, LockMode::AccessExclusive)];
                     locks.extend(default_partition(schema, table.id));
                     let keys = foreign_keys.iter().filter_map(|key| key.parent.as_ref());
-                    locks.extend(keys.flat_map(|parent| referred(schema, parent)));
+                    locks.extend(keys.flat_map(|parent| referenced_table_locks(schema, parent)));
                     locks
                 }
                 AlterTable::Detach { partition } => {
@@ -180,16 +180,16 @@ pub(super) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
 }
 
 /// Whether the server writes the whole table anew for an action (manual, `ALTER TABLE`, "Notes").
-fn rewrites(action: &AlterTable) -> bool {
+fn requires_rewrite(action: &AlterTable) -> bool {
     match action {
         AlterTable::SetType { rewrites, .. } => *rewrites,
-        AlterTable::AddColumn { column, .. } => differs_by_row(column),
+        AlterTable::AddColumn { column, .. } => has_per_row_value(column),
         _ => false,
     }
 }
 
 /// Whether a new column has a value of its own in each row.
-fn differs_by_row(column: &Column) -> bool {
+fn has_per_row_value(column: &Column) -> bool {
     column.generated.is_some()
         || column
             .default
@@ -206,7 +206,7 @@ fn default_partition(schema: &Schema, parent: RelId) -> Option<(RelId, LockMode)
 }
 
 /// A table that a new foreign key refers to, with its partitions.
-fn referred(schema: &Schema, parent: &Arc<Table>) -> Vec<(RelId, LockMode)> {
+fn referenced_table_locks(schema: &Schema, parent: &Arc<Table>) -> Vec<(RelId, LockMode)> {
     let all = descendants(schema, parent);
     let kept = all
         .iter()
@@ -215,7 +215,7 @@ fn referred(schema: &Schema, parent: &Arc<Table>) -> Vec<(RelId, LockMode)> {
 }
 
 /// The number of a type in the server's catalogue, for messages.
-fn number_of(ty: Type) -> Option<u32> {
+fn type_oid(ty: Type) -> Option<u32> {
     Some(match ty {
         Type::Bool => 16,
         Type::Bytea => 17,
@@ -239,12 +239,12 @@ fn number_of(ty: Type) -> Option<u32> {
 }
 
 /// The number of the schema `public`.
-const PUBLIC_ID: u32 = 2_200;
+const PUBLIC_OID: u32 = 2_200;
 
 impl Exec<'_> {
     /// Carries a change of the schema out.
-    pub(super) fn ddl(&mut self, ddl: &Ddl) -> Result<Done, Stop> {
-        self.refuse_in_use(ddl)?;
+    pub(super) fn ddl(&mut self, ddl: &Ddl) -> Result<ExecResult, Stop> {
+        self.check_not_in_use(ddl)?;
         match ddl {
             Ddl::CreateTable {
                 table,
@@ -253,8 +253,8 @@ impl Exec<'_> {
                 if_not_exists,
                 fill,
             } => {
-                if self.exists_already(&table.schema, &table.name, *if_not_exists)? {
-                    return Ok(Done::default());
+                if self.check_relation_exists(&table.schema, &table.name, *if_not_exists)? {
+                    return Ok(ExecResult::default());
                 }
                 return self.create_table(table, foreign_keys, sequences, fill.as_deref());
             }
@@ -264,17 +264,17 @@ impl Exec<'_> {
                 if_not_exists,
                 concurrently,
             } => {
-                if *concurrently && self.store.session(self.session).block != Block::Idle {
-                    let what = "CREATE INDEX CONCURRENTLY";
-                    return Err(errors::not_in_transaction_block(what).into());
+                if *concurrently && self.store.session(self.session).block != BlockState::Idle {
+                    let description = "CREATE INDEX CONCURRENTLY";
+                    return Err(errors::not_in_transaction_block(description).into());
                 }
-                if !self.exists_already(&table.schema, &index.name, *if_not_exists)? {
-                    self.claim_name(NewName::Relation(&table.schema, &index.name))?;
+                if !self.check_relation_exists(&table.schema, &index.name, *if_not_exists)? {
+                    self.reserve_name(NewName::Relation(&table.schema, &index.name))?;
                     if *concurrently {
-                        self.begin_index(table.id, index)?;
+                        self.begin_concurrent_index(table.id, index)?;
                     }
                     let mut table = Table::clone(&self.table(table.id));
-                    table.forget_unfinished(&index.name);
+                    table.remove_unfinished_index(&index.name);
                     self.add_index(&mut table, index)?;
                     self.edit(Edit::Table(Arc::new(table)));
                 }
@@ -283,8 +283,8 @@ impl Exec<'_> {
                 sequence,
                 if_not_exists,
             } => {
-                if !self.exists_already(&sequence.schema, &sequence.name, *if_not_exists)? {
-                    self.claim_name(NewName::Relation(&sequence.schema, &sequence.name))?;
+                if !self.check_relation_exists(&sequence.schema, &sequence.name, *if_not_exists)? {
+                    self.reserve_name(NewName::Relation(&sequence.schema, &sequence.name))?;
                     self.create_sequence(sequence, sequence.owner);
                 }
             }
@@ -300,12 +300,12 @@ impl Exec<'_> {
             } => self.drop_schemas(names, missing, *cascade)?,
             Ddl::CreateView { view, replace } => self.create_view(view, *replace)?,
             Ddl::CreateComposite(table) => {
-                self.refuse_known_type(&table.schema, &table.name)?;
+                self.check_type_name_free(&table.schema, &table.name)?;
                 return self.create_table(table, &[], &[], None);
             }
             Ddl::CreateEnum(labels) => {
-                self.refuse_known_type(&labels.schema, &labels.name)?;
-                self.claim_name(NewName::Type(&labels.schema, &labels.name))?;
+                self.check_type_name_free(&labels.schema, &labels.name)?;
+                self.reserve_name(NewName::Type(&labels.schema, &labels.name))?;
                 let id = self.new_id();
                 self.edit(Edit::Enum(Arc::new(EnumType {
                     id: EnumId(id.0),
@@ -313,12 +313,12 @@ impl Exec<'_> {
                 })));
             }
             Ddl::AddLabel {
-                of,
+                enum_type: of,
                 label,
-                at,
+                before: at,
                 if_not_exists,
             } => {
-                if self.store.session(self.session).block != Block::Idle {
+                if self.store.session(self.session).block != BlockState::Idle {
                     return Err(
                         DbError::unsupported("a new label in a transaction block", None).into(),
                     );
@@ -329,7 +329,7 @@ impl Exec<'_> {
                         return Err(DbError::postgres("42710", message).into());
                     }
                     self.notice("NOTICE", message + ", skipping");
-                    return Ok(Done::default());
+                    return Ok(ExecResult::default());
                 }
                 let mut of = EnumType::clone(of);
                 of.labels
@@ -369,8 +369,8 @@ impl Exec<'_> {
                     let table = Table::clone(&self.table(table.id));
                     self.alter(table, action)?;
                 }
-                if actions.iter().any(rewrites) {
-                    self.write_anew(table.id)?;
+                if actions.iter().any(requires_rewrite) {
+                    self.rewrite_table(table.id)?;
                 }
             }
             Ddl::DropTables {
@@ -378,29 +378,29 @@ impl Exec<'_> {
                 missing,
                 cascade,
             } => {
-                self.tell_missing(missing);
+                self.report_missing(missing);
                 self.drop_tables(tables, *cascade)?;
             }
             Ddl::DropIndexes {
                 indexes, missing, ..
             } => {
-                self.tell_missing(missing);
+                self.report_missing(missing);
                 for (table, name) in indexes {
                     let mut table = Table::clone(&self.table(table.id));
-                    if !table.forget_unfinished(name) {
+                    if !table.remove_unfinished_index(name) {
                         self.drop_index(&mut table, name)?;
                     }
                     self.edit(Edit::Table(Arc::new(table)));
                 }
             }
             Ddl::DropSequences { sequences, missing } => {
-                self.tell_missing(missing);
+                self.report_missing(missing);
                 for sequence in sequences {
                     self.edit(Edit::Drop(sequence.id));
                 }
             }
             Ddl::DropEnums { enums, missing } => {
-                self.tell_missing(missing);
+                self.report_missing(missing);
                 for labels in enums {
                     self.edit(Edit::DropEnum(labels.id));
                 }
@@ -411,14 +411,14 @@ impl Exec<'_> {
                 cascade,
             } => self.truncate(tables, *restart_identity, *cascade)?,
         }
-        Ok(Done::default())
+        Ok(ExecResult::default())
     }
 
     /// 55006: a table stays as it is while a cursor of the session reads it, or a check of its rows is deferred
     /// (source: `CheckTableNotInUse`).
-    fn refuse_in_use(&self, ddl: &Ddl) -> Result<(), DbError> {
+    fn check_not_in_use(&self, ddl: &Ddl) -> Result<(), DbError> {
         // These are statements of their own for the server.
-        let is_apart = |action: &AlterTable| {
+        let is_separate_statement = |action: &AlterTable| {
             matches!(
                 action,
                 AlterTable::RenameTable { .. }
@@ -429,7 +429,7 @@ impl Exec<'_> {
             )
         };
         let (command, tables) = match ddl {
-            Ddl::AlterTable { table, actions } if !actions.iter().any(is_apart) => {
+            Ddl::AlterTable { table, actions } if !actions.iter().any(is_separate_statement) => {
                 ("ALTER TABLE", std::slice::from_ref(table))
             }
             Ddl::CreateIndex { table, .. } => ("CREATE INDEX", std::slice::from_ref(table)),
@@ -453,14 +453,14 @@ impl Exec<'_> {
     }
 
     /// A notice for each object that `IF EXISTS` has not found: its kind and name.
-    fn tell_missing(&mut self, missing: &[Arc<str>]) {
+    fn report_missing(&mut self, missing: &[Arc<str>]) {
         for object in missing {
             self.notice("NOTICE", format!("{object} does not exist, skipping"));
         }
     }
 
     /// 42710 for the name of a type that there is.
-    fn refuse_known_type(&mut self, schema: &str, name: &str) -> Result<(), Stop> {
+    fn check_type_name_free(&mut self, schema: &str, name: &str) -> Result<(), Stop> {
         let taken = self
             .run
             .once_value(|| Ok(Value::Bool(self.schema.has_type(schema, name))))?;
@@ -471,8 +471,8 @@ impl Exec<'_> {
     }
 
     /// Lists a lock on something that nobody else can reach, for `pg_locks`.
-    fn note(&mut self, tag: Tag, mode: LockMode) {
-        self.store.note_lock(self.session, tag, mode);
+    fn record_private_lock(&mut self, tag: Tag, mode: LockMode) {
+        self.store.record_lock_for_views(self.session, tag, mode);
     }
 
     pub(super) fn new_id(&mut self) -> RelId {
@@ -485,11 +485,11 @@ impl Exec<'_> {
         let level = levels.saturating_sub(1) as u8;
         self.store.ensure_xid(self.session);
         self.store.catalog_mut().edit(self.session, level, edit);
-        self.see_schema();
+        self.reload_schema();
     }
 
     /// The schema has changed while the statement runs.
-    pub(super) fn see_schema(&mut self) {
+    pub(super) fn reload_schema(&mut self) {
         self.schema = self.visible_schema().0;
     }
 
@@ -497,7 +497,7 @@ impl Exec<'_> {
     pub(super) fn visible_schema(&mut self) -> (Rc<Schema>, u64) {
         let (schema, stamp) = self.store.schema_of(self.session);
         match &self.search_path {
-            Some(path) => self.store.schema_along(self.session, Some(path)),
+            Some(path) => self.store.schema_with_path(self.session, Some(path)),
             None => (schema, stamp),
         }
     }
@@ -505,11 +505,16 @@ impl Exec<'_> {
     /// A new object enters its name into an index of the server's catalogue. That waits for whoever
     /// has made the same name and not ended, and fails if it came to stay: unlike
     /// [`exists_already`](Self::exists_already), also with `IF NOT EXISTS`.
-    pub(super) fn claim_name(&mut self, name: NewName<'_>) -> Result<(), Stop> {
+    pub(super) fn reserve_name(&mut self, name: NewName<'_>) -> Result<(), Stop> {
         if !self.store.await_name(self.run, &name)? {
             return Ok(());
         }
-        let number = |schema: &str| self.schema.schemas.get(schema).map_or(PUBLIC_ID, |id| id.0);
+        let number = |schema: &str| {
+            self.schema
+                .schemas
+                .get(schema)
+                .map_or(PUBLIC_OID, |id| id.0)
+        };
         // The unique indexes of the server's catalogue.
         let (index, columns, values) = match name {
             NewName::Relation(schema, name) => (
@@ -526,7 +531,7 @@ impl Exec<'_> {
             NewName::Namespace(name) => ("pg_namespace_nspname_index", "nspname", name.to_owned()),
             NewName::Routine(new) => {
                 let oid = |arg: &Argument| match arg.ty {
-                    ArgumentType::Declared(declared) => number_of(declared.ty),
+                    ArgumentType::Declared(declared) => type_oid(declared.ty),
                     _ => None,
                 };
                 let index = "pg_proc_proname_args_nsp_index";
@@ -548,35 +553,43 @@ impl Exec<'_> {
 
     /// The first part of `CREATE INDEX CONCURRENTLY`, which is committed before the others and stays if
     /// they fail; and its waits.
-    fn begin_index(&mut self, table: RelId, index: &Index) -> Result<(), Stop> {
+    fn begin_concurrent_index(&mut self, table: RelId, index: &Index) -> Result<(), Stop> {
         let mut begun = Table::clone(&self.table(table));
         self.run.once(|| {
-            begun.unfinished.push(Arc::clone(&index.name));
+            begun.unfinished_indexes.push(Arc::clone(&index.name));
             let edit = Edit::Table(Arc::new(begun));
             self.store.catalog_mut().publish(&edit);
             Ok(Entry::Done)
         })?;
-        self.see_schema();
+        self.reload_schema();
         // Once to build it, once to add what was written meanwhile.
         for _ in 0..2 {
-            self.store.outlast_others(self.run, table, false)?;
+            self.store
+                .wait_for_older_transactions(self.run, table, false)?;
             if !self.run.is_replaying() {
                 self.check_unique(&self.table(table), index)?;
             }
         }
-        self.store.outlast_others(self.run, table, true)?;
-        if self.store.is_half_written(table) {
-            let what = "the end of CREATE INDEX CONCURRENTLY while a statement has written some of its rows";
-            return Err(DbError::unsupported(what, None).into());
+        self.store
+            .wait_for_older_transactions(self.run, table, true)?;
+        if self.store.has_blocked_writer(table) {
+            let description = "the end of CREATE INDEX CONCURRENTLY while a statement has written some of its rows";
+            return Err(DbError::unsupported(description, None).into());
         }
         // The server would have refused the row, not the index.
-        let what = "a duplicate key that is written while CREATE UNIQUE INDEX CONCURRENTLY waits";
+        let description =
+            "a duplicate key that is written while CREATE UNIQUE INDEX CONCURRENTLY waits";
         let unique = self.check_unique(&self.table(table), index);
-        unique.map_err(|_| DbError::unsupported(what, None).into())
+        unique.map_err(|_| DbError::unsupported(description, None).into())
     }
 
     /// 42P07, or the notice of `IF NOT EXISTS`.
-    fn exists_already(&mut self, schema: &str, name: &str, lenient: bool) -> Result<bool, Stop> {
+    fn check_relation_exists(
+        &mut self,
+        schema: &str,
+        name: &str,
+        lenient: bool,
+    ) -> Result<bool, Stop> {
         let found = self
             .run
             .once_value(|| Ok(Value::Bool(self.schema.id(Some(schema), name).is_some())))?;
@@ -597,7 +610,7 @@ impl Exec<'_> {
         let id = self.new_id();
         self.store
             .create_sequence(self.session, id, sequence.start, false);
-        let schema = self.home(&sequence.schema);
+        let schema = self.resolve_creation_schema(&sequence.schema);
         self.edit(Edit::Sequence(Arc::new(Sequence {
             id,
             schema,
@@ -609,7 +622,7 @@ impl Exec<'_> {
 
     /// Where an object is that is to be made in a schema: the one for temporary tables is made when it is
     /// first needed.
-    fn home(&mut self, schema: &Arc<str>) -> Arc<str> {
+    fn resolve_creation_schema(&mut self, schema: &Arc<str>) -> Arc<str> {
         if **schema != *TEMPORARY {
             return Arc::clone(schema);
         }
@@ -627,49 +640,49 @@ impl Exec<'_> {
         foreign_keys: &[NewForeignKey],
         sequences: &[Sequence],
         fill: Option<&Query>,
-    ) -> Result<Done, Stop> {
+    ) -> Result<ExecResult, Stop> {
         let rows = match fill {
-            Some(query) => self.all_rows(query, NOWHERE)?,
+            Some(query) => self.all_rows(query, EMPTY_SCOPE)?,
             None => Vec::new(),
         };
         for sequence in sequences {
-            self.claim_name(NewName::Relation(&sequence.schema, &sequence.name))?;
+            self.reserve_name(NewName::Relation(&sequence.schema, &sequence.name))?;
         }
-        self.claim_name(NewName::Type(&new.schema, &new.name))?;
+        self.reserve_name(NewName::Type(&new.schema, &new.name))?;
         for index in &new.indexes {
-            self.claim_name(NewName::Relation(&new.schema, &index.name))?;
+            self.reserve_name(NewName::Relation(&new.schema, &index.name))?;
         }
         let mut table = Table::clone(new);
-        table.schema = self.home(&new.schema);
+        table.schema = self.resolve_creation_schema(&new.schema);
         table.id = self.new_id();
         for sequence in sequences {
             let owner = sequence.owner.map(|(_, column)| (table.id, column));
             self.create_sequence(sequence, owner);
         }
         self.store.create_heap(self.session, table.id);
-        self.note(Tag::Relation(table.id), LockMode::AccessExclusive);
+        self.record_private_lock(Tag::Relation(table.id), LockMode::AccessExclusive);
         for index in &mut table.indexes {
             index.id = self.store.catalog_mut().new_id();
             self.store
-                .create_index(self.session, shape(table.id, index));
-            self.note(Tag::Relation(table.id), LockMode::Share);
-            self.note(Tag::Relation(index.id), LockMode::AccessExclusive);
+                .create_index(self.session, index_shape(table.id, index));
+            self.record_private_lock(Tag::Relation(table.id), LockMode::Share);
+            self.record_private_lock(Tag::Relation(index.id), LockMode::AccessExclusive);
         }
         for key in foreign_keys {
-            let key = resolved(&table, key);
+            let key = resolve_foreign_key(&table, key);
             table.foreign_keys.push(key);
         }
         let table = Arc::new(table);
         self.edit(Edit::Table(Arc::clone(&table)));
         if table.partition.is_some() {
-            self.check_default(&table)?;
+            self.check_default_partition(&table)?;
         }
         let affected = rows.len() as u64;
         for row in rows {
-            let row = self.finish_row(&table, row.to_vec(), NOWHERE)?;
-            self.store_row(&table, &row, NOWHERE)?;
+            let row = self.finish_row(&table, row.to_vec(), EMPTY_SCOPE)?;
+            self.store_row(&table, &row, EMPTY_SCOPE)?;
         }
-        Ok(Done {
+        Ok(ExecResult {
             rows: Vec::new(),
             affected,
         })
@@ -689,8 +702,8 @@ impl Exec<'_> {
                 return Err(DbError::postgres("42809", message).into());
             }
             if !keeps {
-                let what = "CREATE OR REPLACE VIEW with other columns";
-                return Err(DbError::unsupported(what, None).into());
+                let description = "CREATE OR REPLACE VIEW with other columns";
+                return Err(DbError::unsupported(description, None).into());
             }
             self.edit(Edit::Table(Arc::new(Table {
                 id: old.id,
@@ -698,16 +711,18 @@ impl Exec<'_> {
             })));
             return Ok(());
         }
-        self.exists_already(&new.schema, &new.name, false)?;
+        self.check_relation_exists(&new.schema, &new.name, false)?;
         self.create_table(new, &[], &[], None)?;
         Ok(())
     }
 
     /// What a view shows cannot go away, nor be called otherwise in the text that is kept of it.
-    fn refuse_used(&self, table: &Table, what: &str) -> Result<(), Stop> {
+    fn check_no_dependent_view(&self, table: &Table, description: &str) -> Result<(), Stop> {
         let mut views = self.schema.tables.values().filter_map(|t| t.view.as_ref());
         match views.any(|view| view.uses.contains(&table.id)) {
-            true => Err(DbError::unsupported(format!("{what} that a view shows"), None).into()),
+            true => {
+                Err(DbError::unsupported(format!("{description} that a view shows"), None).into())
+            }
             false => Ok(()),
         }
     }
@@ -718,35 +733,37 @@ impl Exec<'_> {
         index.id = self.new_id();
         if index.primary {
             for column in index.keys.iter().filter_map(|k| k.column) {
-                self.forbid_nulls(table, column)?;
+                self.set_not_null(table, column)?;
             }
         }
         self.store
-            .create_index(self.session, shape(table.id, &index));
-        self.note(Tag::Relation(index.id), LockMode::AccessExclusive);
+            .create_index(self.session, index_shape(table.id, &index));
+        self.record_private_lock(Tag::Relation(index.id), LockMode::AccessExclusive);
         self.check_unique(table, &index)?;
         let items = self.store.scan(table.id);
         for &version in items.iter() {
             let row = Row::clone(self.store.row(version));
-            let Some(key) = self.index_key(&index, &row, NOWHERE)? else {
+            let Some(key) = self.index_key(&index, &row, EMPTY_SCOPE)? else {
                 continue;
             };
             self.store.index_build(index.id, key, version);
         }
         if let IndexMethod::Hash { buckets } = &mut index.method {
-            let last = items.last().map(|version| self.store.place_of(*version).0);
+            let last = items
+                .last()
+                .map(|version| self.store.tuple_location(*version).0);
             let pages = last.map_or(0, |page| page as usize + 1);
-            let rows = match table.counted {
+            let rows = match table.stats {
                 Some(_) => items.len(),
                 None => estimated_rows(table, pages),
             };
-            *buckets = crate::first_buckets(rows);
+            *buckets = crate::initial_bucket_count(rows);
         }
         if !items.is_empty() {
             let entries = self.store.index(index.id).entries.len();
-            index.built_with = (entries > 0).then_some(entries);
-            table.counted = Some(Counted {
-                pages: self.store.pages_of(table.id),
+            index.entries_at_build = (entries > 0).then_some(entries);
+            table.stats = Some(TableStats {
+                pages: self.store.table_page_count(table.id),
                 rows: items.len() as f64,
                 is_small: is_small(items.len(), table.columns.len()),
             });
@@ -762,20 +779,20 @@ impl Exec<'_> {
         }
         let mut live: Vec<Vec<Value>> = Vec::new();
         for (_, row) in self.live_rows(table.id) {
-            let key = self.index_key(index, &row, NOWHERE)?;
+            let key = self.index_key(index, &row, EMPTY_SCOPE)?;
             live.extend(
                 key.filter(|key| !key.iter().any(Value::is_null))
                     .map(|key| key.to_vec()),
             );
         }
-        live.sort_by_key(|key| super::order::Group(key.clone()));
-        let twice = live.windows(2).find(|w| {
+        live.sort_by_key(|key| super::order::GroupKey(key.clone()));
+        let duplicate = live.windows(2).find(|w| {
             w[0].iter()
                 .zip(&w[1])
                 .all(|(a, b)| compare_values(a, b).is_eq())
         });
-        if let Some(twice) = twice {
-            let (columns, values) = shown_key(table, index, &twice[0]);
+        if let Some(duplicate) = duplicate {
+            let (columns, values) = format_key(table, index, &duplicate[0]);
             return Err(errors::unique_build(&index.name, &columns, &values).into());
         }
         Ok(())
@@ -803,7 +820,7 @@ impl Exec<'_> {
     }
 
     /// Makes a column `NOT NULL`.
-    fn forbid_nulls(&mut self, table: &mut Table, column: usize) -> Result<(), Stop> {
+    fn set_not_null(&mut self, table: &mut Table, column: usize) -> Result<(), Stop> {
         let name = Arc::clone(&table.columns[column].name);
         let mut rows = self.live_rows(table.id).into_iter();
         if rows.any(|(_, row)| row.get(column).is_none_or(Value::is_null)) {
@@ -826,7 +843,7 @@ impl Exec<'_> {
         | AlterTable::RenameColumn { .. }
         | AlterTable::RenameTable { .. } = action
         {
-            self.refuse_used(&table, "this change of a table")?;
+            self.check_no_dependent_view(&table, "this change of a table")?;
         }
         match action {
             AlterTable::AddColumn {
@@ -836,19 +853,19 @@ impl Exec<'_> {
             } => return self.add_column(table, column, sequence.as_ref(), *if_not_exists),
             AlterTable::DropColumn { column, .. } => self.drop_column(&mut table, *column)?,
             AlterTable::AddIndex(index) => {
-                self.exists_already(&table.schema, &index.name, false)?;
+                self.check_relation_exists(&table.schema, &index.name, false)?;
                 self.add_index(&mut table, index)?;
             }
             AlterTable::AddExclusion(exclusion) => {
-                self.exists_already(&table.schema, &exclusion.name, false)?;
-                self.check_existing_exclusion(&table, exclusion, NOWHERE)?;
+                self.check_relation_exists(&table.schema, &exclusion.name, false)?;
+                self.check_existing_exclusion(&table, exclusion, EMPTY_SCOPE)?;
                 table.exclusions.push(exclusion.clone());
             }
             AlterTable::AddCheck(check) => self.add_check(&mut table, check)?,
             AlterTable::AddForeignKey(key) => {
-                let key = resolved(&table, key);
+                let key = resolve_foreign_key(&table, key);
                 if key.validated {
-                    self.check_existing(&table, &key)?;
+                    self.validate_foreign_key(&table, &key)?;
                 }
                 table.foreign_keys.push(key);
             }
@@ -874,12 +891,12 @@ impl Exec<'_> {
             AlterTable::Validate { name, .. } => {
                 let at = table.foreign_keys.iter().position(|key| key.name == *name);
                 if let Some(at) = at.filter(|at| !table.foreign_keys[*at].validated) {
-                    self.check_existing(&table, &table.foreign_keys[at])?;
+                    self.validate_foreign_key(&table, &table.foreign_keys[at])?;
                     table.foreign_keys[at].validated = true;
                 }
                 let at = table.checks.iter().position(|check| check.name == *name);
                 if let Some(at) = at.filter(|at| !table.checks[*at].validated) {
-                    self.check_rows(&table, &table.checks[at])?;
+                    self.validate_check(&table, &table.checks[at])?;
                     table.checks[at].validated = true;
                 }
             }
@@ -891,7 +908,7 @@ impl Exec<'_> {
             }
             AlterTable::SetNotNull { column, not_null } => {
                 if *not_null {
-                    self.forbid_nulls(&mut table, *column)?;
+                    self.set_not_null(&mut table, *column)?;
                 } else {
                     table.columns[*column].not_null = false;
                 }
@@ -921,8 +938,8 @@ impl Exec<'_> {
                 table.columns[*column].name = Arc::clone(name);
             }
             AlterTable::RenameTable { name } => {
-                self.exists_already(&table.schema, name, false)?;
-                self.claim_name(NewName::Relation(&table.schema, name))?;
+                self.check_relation_exists(&table.schema, name, false)?;
+                self.reserve_name(NewName::Relation(&table.schema, name))?;
                 table.name = Arc::clone(name);
             }
         }
@@ -971,11 +988,11 @@ impl Exec<'_> {
             let row = Row::clone(self.store.row(version));
             let value = match (&column.generated, &column.default) {
                 // The table is written anew, without this one.
-                _ if differs_by_row(column) && !self.store.live(Some(self.session), version) => {
+                _ if has_per_row_value(column) && !self.store.live(Some(self.session), version) => {
                     Value::Null
                 }
-                (Some(generated), _) => self.of_row(generated, &row, NOWHERE)?,
-                (None, Some(default)) => self.evaluate(default, &[], NOWHERE)?,
+                (Some(generated), _) => self.eval_on_row(generated, &row, EMPTY_SCOPE)?,
+                (None, Some(default)) => self.evaluate(default, &[], EMPTY_SCOPE)?,
                 (None, None) => Value::Null,
             };
             if value.is_null() && column.not_null && self.store.live(Some(self.session), version) {
@@ -1031,7 +1048,7 @@ impl Exec<'_> {
             let row = Row::clone(self.store.row(version));
             let mut new = row.to_vec();
             new[column] = match !rewrites || self.store.live(Some(self.session), version) {
-                true => self.of_row(value, &row, NOWHERE)?,
+                true => self.eval_on_row(value, &row, EMPTY_SCOPE)?,
                 // Nobody reads it again.
                 false => Value::Null,
             };
@@ -1044,17 +1061,17 @@ impl Exec<'_> {
 
     /// The rows of a table become rows of this transaction: for older snapshots the table is empty (manual, "Caveats" of
     /// MVCC).
-    fn write_anew(&mut self, table: RelId) -> Result<(), Stop> {
+    fn rewrite_table(&mut self, table: RelId) -> Result<(), Stop> {
         let table = self.table(table);
         let rows = self.live_rows(table.id);
-        self.store.ssi_rewritten(&table);
+        self.store.ssi_table_rewritten(&table);
         self.store.truncate(self.session, &self.snapshot, table.id);
         for (_, row) in rows {
             let version = self
                 .store
                 .insert(self.run, &self.snapshot, table.id, Row::clone(&row));
             for index in &table.indexes {
-                if let Some(key) = self.index_key(index, &row, NOWHERE)? {
+                if let Some(key) = self.index_key(index, &row, EMPTY_SCOPE)? {
                     self.store.index_build(index.id, key, version);
                 }
             }
@@ -1064,7 +1081,7 @@ impl Exec<'_> {
 
     fn add_check(&mut self, table: &mut Table, check: &Check) -> Result<(), Stop> {
         if check.validated {
-            self.check_rows(table, check)?;
+            self.validate_check(table, check)?;
         }
         table.checks.push(check.clone());
         table.checks.sort_by(|a, b| a.name.cmp(&b.name));
@@ -1072,10 +1089,11 @@ impl Exec<'_> {
     }
 
     /// Every row that is there must obey.
-    fn check_rows(&mut self, table: &Table, check: &Check) -> Result<(), Stop> {
+    fn validate_check(&mut self, table: &Table, check: &Check) -> Result<(), Stop> {
         for (_, row) in self.live_rows(table.id) {
-            let bound = [Bound::computed(row)];
-            let holds = NOWHERE.with(&bound, |scope| expr::test(&check.expr, scope, self))?;
+            let bound = [BoundRow::computed(row)];
+            let holds =
+                EMPTY_SCOPE.with_scope(&bound, |scope| expr::test(&check.expr, scope, self))?;
             if holds == Some(false) {
                 return Err(DbError::postgres(
                     "23514",
@@ -1092,11 +1110,15 @@ impl Exec<'_> {
     }
 
     /// Every row that is there must have its parent.
-    pub(super) fn check_existing(&mut self, table: &Table, key: &ForeignKey) -> Result<(), Stop> {
+    pub(super) fn validate_foreign_key(
+        &mut self,
+        table: &Table,
+        key: &ForeignKey,
+    ) -> Result<(), Stop> {
         let mut parents = Vec::new();
         for leaf in self.leaves(&self.table(key.parent)) {
             for (version, row) in self.live_rows(leaf.table.id) {
-                parents.push((version, leaf.ancestors_row(&row)));
+                parents.push((version, leaf.to_ancestor_row(&row)));
             }
         }
         for (_, row) in self.live_rows(table.id) {
@@ -1153,8 +1175,8 @@ impl Exec<'_> {
             .find(|i| i.constraint && i.name == *name)
         {
             let id = index.id;
-            let users = self.users_of(table.id, |key| key.parent_index == id, &[]);
-            if !cascade && let Some((child, key)) = users.first() {
+            let dependents = self.referencing_keys(table.id, |key| key.parent_index == id, &[]);
+            if !cascade && let Some((child, key)) = dependents.first() {
                 return Err(DbError::postgres(
                     "2BP01",
                     format!(
@@ -1168,7 +1190,7 @@ impl Exec<'_> {
                 ))
                 .into());
             }
-            self.drop_users(&users);
+            self.drop_foreign_keys(&dependents);
             self.drop_index(table, name)?;
         } else {
             return Err(DbError::postgres(
@@ -1184,7 +1206,7 @@ impl Exec<'_> {
     }
 
     /// Foreign keys of other tables than `except` that refer to `parent`.
-    fn users_of(
+    fn referencing_keys(
         &self,
         parent: RelId,
         which: impl Fn(&ForeignKey) -> bool,
@@ -1197,8 +1219,8 @@ impl Exec<'_> {
             .collect()
     }
 
-    fn drop_users(&mut self, users: &[(Arc<Table>, Arc<str>)]) {
-        for (child, key) in users {
+    fn drop_foreign_keys(&mut self, dependents: &[(Arc<Table>, Arc<str>)]) {
+        for (child, key) in dependents {
             let mut child = Table::clone(&self.table(child.id));
             child.foreign_keys.retain(|k| k.name != *key);
             self.edit(Edit::Table(Arc::new(child)));
@@ -1211,29 +1233,33 @@ impl Exec<'_> {
         let schema = Rc::clone(&self.schema);
         for table in tables {
             let mut others = schema.tables.values().filter(|t| !ids.contains(&t.id));
-            let shows =
+            let references_table =
                 |t: &&Arc<Table>| t.view.as_ref().is_some_and(|v| v.uses.contains(&table.id));
-            let Some(view) = others.find(shows) else {
+            let Some(view) = others.find(references_table) else {
                 continue;
             };
             if cascade {
-                let what = "DROP .. CASCADE of what a view shows";
-                return Err(DbError::unsupported(what, None).into());
+                let description = "DROP .. CASCADE of what a view shows";
+                return Err(DbError::unsupported(description, None).into());
             }
-            let what = if table.view.is_some() {
+            let description = if table.view.is_some() {
                 "view"
             } else {
                 "table"
             };
             let name = &table.name;
-            let message = format!("cannot drop {what} {name} because other objects depend on it");
+            let message =
+                format!("cannot drop {description} {name} because other objects depend on it");
             return Err(DbError::postgres("2BP01", message)
-                .with_detail(format!("view {} depends on {what} {name}", view.name))
+                .with_detail(format!(
+                    "view {} depends on {description} {name}",
+                    view.name
+                ))
                 .into());
         }
-        let mut users = Vec::new();
+        let mut dependents = Vec::new();
         for table in tables {
-            let of_table = self.users_of(table.id, |_| true, &ids);
+            let of_table = self.referencing_keys(table.id, |_| true, &ids);
             if !cascade && let Some((child, key)) = of_table.first() {
                 return Err(DbError::postgres(
                     "2BP01",
@@ -1248,34 +1274,37 @@ impl Exec<'_> {
                 ))
                 .into());
             }
-            users.extend(of_table);
+            dependents.extend(of_table);
         }
-        let heirs = tables
+        let inheritors = tables
             .iter()
             .filter(|t| t.partition.is_none() && named.iter().all(|n| n.id != t.id));
-        let heirs: Vec<&Arc<Table>> = heirs.collect();
-        match (&users[..], &heirs[..]) {
+        let inheritors: Vec<&Arc<Table>> = inheritors.collect();
+        match (&dependents[..], &inheritors[..]) {
             ([], []) => {}
-            ([], [heir]) => self.notice("NOTICE", format!("drop cascades to table {}", heir.name)),
+            ([], [inheritor]) => self.notice(
+                "NOTICE",
+                format!("drop cascades to table {}", inheritor.name),
+            ),
             ([(child, key)], []) => self.notice(
                 "NOTICE",
                 format!("drop cascades to constraint {key} on table {}", child.name),
             ),
-            (keys, heirs) => self.notice(
+            (keys, inheritors) => self.notice(
                 "NOTICE",
                 format!(
                     "drop cascades to {} other objects",
-                    keys.len() + heirs.len()
+                    keys.len() + inheritors.len()
                 ),
             ),
         }
-        self.drop_users(&users);
+        self.drop_foreign_keys(&dependents);
         for table in tables {
             let table = self.table(table.id);
             for index in &table.indexes {
                 self.store.drop_relation(self.session, index.id);
             }
-            self.store.ssi_empty(self.session, table.id)?;
+            self.store.ssi_truncate(self.session, table.id)?;
             self.store.drop_relation(self.session, table.id);
             let owned: Vec<RelId> = self
                 .schema
@@ -1307,8 +1336,8 @@ impl Exec<'_> {
         let tables = &tables;
         let ids: Vec<RelId> = tables.iter().map(|t| t.id).collect();
         for table in tables {
-            let users = self.users_of(table.id, |_| true, &ids);
-            if let Some((child, _)) = users.first() {
+            let dependents = self.referencing_keys(table.id, |_| true, &ids);
+            if let Some((child, _)) = dependents.first() {
                 if cascade {
                     return Err(DbError::unsupported(
                         format!("TRUNCATE that cascades to {}", child.name),
@@ -1331,11 +1360,11 @@ impl Exec<'_> {
             if table.triggers.iter().any(|t| t.enabled && t.truncate) {
                 return Err(DbError::unsupported("TRUNCATE triggers", None).into());
             }
-            self.store.ssi_empty(self.session, table.id)?;
+            self.store.ssi_truncate(self.session, table.id)?;
             self.store.truncate(self.session, &self.snapshot, table.id);
             // It builds the indexes anew.
-            self.note(Tag::Relation(table.id), LockMode::Share);
-            self.note(Tag::Indexes(table.id), LockMode::AccessExclusive);
+            self.record_private_lock(Tag::Relation(table.id), LockMode::Share);
+            self.record_private_lock(Tag::Indexes(table.id), LockMode::AccessExclusive);
             if restart_identity {
                 let schema = Rc::clone(&self.schema);
                 for sequence in schema.sequences.values() {
@@ -1350,8 +1379,8 @@ impl Exec<'_> {
     }
 }
 
-fn shape(table: RelId, index: &Index) -> IndexShape {
-    IndexShape {
+fn index_shape(table: RelId, index: &Index) -> IndexSpec {
+    IndexSpec {
         rel: index.id,
         table,
         unique: index.unique,
@@ -1365,7 +1394,7 @@ fn shape(table: RelId, index: &Index) -> IndexShape {
 }
 
 /// A foreign key with the ids of what it refers to.
-pub(super) fn resolved(table: &Table, key: &NewForeignKey) -> ForeignKey {
+pub(super) fn resolve_foreign_key(table: &Table, key: &NewForeignKey) -> ForeignKey {
     let (parent, indexes) = match &key.parent {
         Some(parent) if parent.id != table.id => (parent.id, &parent.indexes),
         _ => (table.id, &table.indexes),

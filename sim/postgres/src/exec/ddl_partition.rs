@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rowlock_model::DbError;
 
-use super::ddl::resolved;
-use super::partition::ancestors_row;
+use super::ddl::resolve_foreign_key;
+use super::partition::to_ancestor_row;
 use super::{Exec, Stop};
 use crate::RelId;
 use crate::storage::catalog::Edit;
@@ -44,21 +44,21 @@ impl Exec<'_> {
                 own.inherited = true;
                 continue;
             }
-            let key = resolved(&table, key);
+            let key = resolve_foreign_key(&table, key);
             table.foreign_keys.push(key.clone());
             added.push(key);
         }
         self.edit(Edit::Table(Arc::new(table.clone())));
-        let stranger = {
+        let has_violation = {
             let mut found = false;
             for leaf in self.leaves(&Arc::new(table.clone())) {
                 for (_, row) in self.live_rows(leaf.table.id) {
-                    found |= !self.belongs(&leaf.table, &row)?;
+                    found |= !self.satisfies_partition(&leaf.table, &row)?;
                 }
             }
             found
         };
-        if stranger {
+        if has_violation {
             return Err(DbError::postgres(
                 "23514",
                 format!(
@@ -68,9 +68,9 @@ impl Exec<'_> {
             )
             .into());
         }
-        self.check_default(&table)?;
+        self.check_default_partition(&table)?;
         for key in &added {
-            self.check_existing(&table, key)?;
+            self.validate_foreign_key(&table, key)?;
         }
         Ok(())
     }
@@ -100,7 +100,7 @@ impl Exec<'_> {
     }
 
     /// 23514 if the default partition has rows that belong to a new partition.
-    pub(super) fn check_default(&mut self, new: &Table) -> Result<(), Stop> {
+    pub(super) fn check_default_partition(&mut self, new: &Table) -> Result<(), Stop> {
         let (Some(bound), Some(parent)) = (&new.partition, new.parents.first()) else {
             return Ok(());
         };
@@ -117,8 +117,8 @@ impl Exec<'_> {
         };
         for leaf in self.leaves(default) {
             for (_, row) in self.live_rows(leaf.table.id) {
-                let row = ancestors_row(column_map(default, &leaf.table).as_deref(), &row);
-                if !self.belongs(default, &row)? {
+                let row = to_ancestor_row(column_map(default, &leaf.table).as_deref(), &row);
+                if !self.satisfies_partition(default, &row)? {
                     return Err(DbError::postgres(
                         "23514",
                         format!(
@@ -142,9 +142,9 @@ impl Exec<'_> {
     ) -> Result<Vec<Arc<Table>>, Stop> {
         let mut all: Vec<Arc<Table>> = Vec::new();
         for table in named {
-            for heir in descendants(&*self.schema, table) {
-                let stays = named.iter().all(|n| n.id != heir.id);
-                if stays && heir.partition.is_none() && !cascade {
+            for descendant in descendants(&*self.schema, table) {
+                let is_unlisted = named.iter().all(|n| n.id != descendant.id);
+                if is_unlisted && descendant.partition.is_none() && !cascade {
                     return Err(DbError::postgres(
                         "2BP01",
                         format!(
@@ -154,12 +154,12 @@ impl Exec<'_> {
                     )
                     .with_detail(format!(
                         "table {} depends on table {}",
-                        heir.name, table.name
+                        descendant.name, table.name
                     ))
                     .into());
                 }
-                if all.iter().all(|known| known.id != heir.id) {
-                    all.push(heir);
+                if all.iter().all(|known| known.id != descendant.id) {
+                    all.push(descendant);
                 }
             }
         }

@@ -12,18 +12,18 @@ use rowlock_sql_postgres::plan::qualified;
 use rowlock_sql_postgres::plan::routine::Routine;
 
 /// What is in some schemas, in order of creation.
-struct Contents {
+struct SchemaContents {
     tables: Vec<Arc<Table>>,
     sequences: Vec<RelId>,
     routines: Vec<Arc<Routine>>,
     enums: Vec<rowlock_sql_postgres::plan::types::EnumId>,
     /// All of it as messages name it, with the foreign keys of other tables that refer to it.
-    named: Vec<String>,
+    descriptions: Vec<String>,
 }
 
-impl Contents {
-    fn of(schema: &Schema, names: &[Arc<str>]) -> Contents {
-        let shown = |of: &str, name: &str| qualified::shown(schema, Some(of), name);
+impl SchemaContents {
+    fn collect(schema: &Schema, names: &[Arc<str>]) -> SchemaContents {
+        let shown = |of: &str, name: &str| qualified::regclass_name(schema, Some(of), name);
         let mut named: Vec<(u32, String)> = Vec::new();
         let tables = schema.tables.values().filter(|t| names.contains(&t.schema));
         let tables: Vec<Arc<Table>> = tables.map(Arc::clone).collect();
@@ -64,23 +64,23 @@ impl Contents {
         let enums = schema.enums.values();
         let enums: Vec<_> = enums.filter(|e| names.contains(&e.schema)).collect();
         for labels in &enums {
-            let name = qualified::full(&labels.schema, &labels.name);
+            let name = qualified::full_name(&labels.schema, &labels.name);
             named.push((labels.id.0, format!("type {name}")));
         }
         named.sort_by_key(|(id, _)| *id);
-        Contents {
+        SchemaContents {
             tables,
             sequences: free.iter().map(|s| s.id).collect(),
             routines,
             enums: enums.iter().map(|e| e.id).collect(),
-            named: named.into_iter().map(|(_, name)| name).collect(),
+            descriptions: named.into_iter().map(|(_, name)| name).collect(),
         }
     }
 }
 
 /// The relations that go away with schemas, which are locked before anything else.
 pub(super) fn locks(names: &[Arc<str>], schema: &Schema) -> Vec<(RelId, LockMode)> {
-    let contents = Contents::of(schema, names);
+    let contents = SchemaContents::collect(schema, names);
     let tables = contents.tables.iter().map(|table| table.id);
     let all = tables.chain(contents.sequences);
     all.map(|id| (id, LockMode::AccessExclusive)).collect()
@@ -109,7 +109,7 @@ impl Exec<'_> {
             self.notice("NOTICE", message + ", skipping");
             return Ok(());
         }
-        self.claim_name(NewName::Namespace(name))?;
+        self.reserve_name(NewName::Namespace(name))?;
         let id = self.new_id();
         self.edit(Edit::Namespace(Arc::clone(name), Some(id)));
         Ok(())
@@ -125,8 +125,8 @@ impl Exec<'_> {
             let message = format!("schema \"{name}\" does not exist, skipping");
             self.notice("NOTICE", message);
         }
-        let contents = Contents::of(&self.schema, names);
-        match &contents.named[..] {
+        let contents = SchemaContents::collect(&self.schema, names);
+        match &contents.descriptions[..] {
             [] => {}
             dependents if !cascade => {
                 let name = names.first().map_or("", |name| &**name);
@@ -147,10 +147,10 @@ impl Exec<'_> {
             }
         }
         // What goes away with a table has been told already.
-        let told = self.notices.len();
+        let notice_count = self.notices.len();
         self.drop_routines(&contents.routines, true)?;
         self.drop_tables(&contents.tables, true)?;
-        self.notices.truncate(told);
+        self.notices.truncate(notice_count);
         for sequence in contents.sequences {
             self.edit(Edit::Drop(sequence));
         }

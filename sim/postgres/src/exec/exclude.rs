@@ -3,7 +3,7 @@
 
 use rowlock_model::{DbError, Row, Value};
 
-use super::bound::{Around, Bound};
+use super::bound::{BoundRow, OuterScope};
 use super::constraint::output_text;
 use super::{Exec, Stop};
 use crate::{VersionId, errors};
@@ -18,28 +18,30 @@ impl Exec<'_> {
         row: &Row,
         version: VersionId,
         lenient: bool,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         for exclusion in &table.exclusions {
-            let mut rivals = Vec::new();
+            let mut conflicting = Vec::new();
             let items = self.store.scan(table.id);
             for &other in items.iter().filter(|other| **other != version) {
                 let old = Row::clone(self.store.row(other));
-                if self.exclude_each_other(exclusion, row, &old, around)? {
-                    rivals.push(other);
+                if self.rows_conflict(exclusion, row, &old, outer)? {
+                    conflicting.push(other);
                 }
             }
-            let found = self.store.await_rivals(self.run, version, &rivals)?;
-            let Some(rival) = found else {
+            let found = self
+                .store
+                .await_exclusion_conflict(self.run, version, &conflicting)?;
+            let Some(conflict) = found else {
                 continue;
             };
             if lenient {
                 return Ok(true);
             }
-            let old = Row::clone(self.store.row(rival));
-            let (columns, new) = self.shown_exclusion(exclusion, row, around)?;
-            let (_, old) = self.shown_exclusion(exclusion, &old, around)?;
-            return Err(errors::excluded(&exclusion.name, &columns, &new, &old).into());
+            let old = Row::clone(self.store.row(conflict));
+            let (columns, new) = self.format_exclusion_key(exclusion, row, outer)?;
+            let (_, old) = self.format_exclusion_key(exclusion, &old, outer)?;
+            return Err(errors::exclusion_violation(&exclusion.name, &columns, &new, &old).into());
         }
         Ok(false)
     }
@@ -49,12 +51,12 @@ impl Exec<'_> {
         &mut self,
         table: &Table,
         exclusion: &Exclusion,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<(), Stop> {
         let rows = self.live_rows(table.id);
         for (i, (_, row)) in rows.iter().enumerate() {
             for (_, other) in &rows[i + 1..] {
-                if self.exclude_each_other(exclusion, row, other, around)? {
+                if self.rows_conflict(exclusion, row, other, outer)? {
                     let name = &exclusion.name;
                     let message = format!("could not create exclusion constraint \"{name}\"");
                     return Err(DbError::postgres("23P01", message).into());
@@ -64,29 +66,30 @@ impl Exec<'_> {
         Ok(())
     }
 
-    fn exclude_each_other(
+    fn rows_conflict(
         &mut self,
         exclusion: &Exclusion,
         row: &Row,
         other: &Row,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<bool, Stop> {
-        let bound = [row, other].map(|row| Bound::computed(Row::clone(row)));
-        let holds = around.with(&bound, |scope| expr::test(&exclusion.conflict, scope, self))?;
+        let bound = [row, other].map(|row| BoundRow::computed(Row::clone(row)));
+        let holds =
+            outer.with_scope(&bound, |scope| expr::test(&exclusion.conflict, scope, self))?;
         Ok(holds == Some(true))
     }
 
     /// Columns and values of a row, as the DETAIL shows them.
-    fn shown_exclusion(
+    fn format_exclusion_key(
         &mut self,
         exclusion: &Exclusion,
         row: &Row,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<(String, String), Stop> {
         let columns: Vec<&str> = exclusion.keys.iter().map(|(name, ..)| &**name).collect();
         let mut values = Vec::with_capacity(columns.len());
         for (_, key, ty) in &exclusion.keys {
-            let value: Value = self.of_row(key, row, around)?;
+            let value: Value = self.eval_on_row(key, row, outer)?;
             values.push(output_text(&value, *ty));
         }
         Ok((columns.join(", "), values.join(", ")))

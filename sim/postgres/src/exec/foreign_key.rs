@@ -19,25 +19,27 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 
-use super::bound::Around;
-use super::constraint::{output_text, shown_key};
-use super::partition::{Leaf, ancestors_row};
-use super::trigger::{Action as Fired, Firing, QueuedTrigger};
-use super::write::Replaced;
+use super::bound::OuterScope;
+use super::constraint::{format_key, output_text};
+use super::partition::{Leaf, to_ancestor_row};
+use super::trigger::{QueuedTrigger, TriggerContext, TriggerOp as Fired};
+use super::write::RowWriteResult;
 use super::{Exec, Stop};
-use crate::session::state::Deferred;
+use crate::session::state::DeferredCheck;
 use crate::{
-    Birth, Entry, LockMode, LockOutcome, LockScope, RelId, RowLock, Snapshot, Tag, UniqueCheck,
+    Creation, Entry, LockMode, LockOutcome, LockScope, RelId, RowLock, Snapshot, Tag, UniqueCheck,
     VersionId, WaitPolicy, errors,
 };
 use rowlock_engine::world::Digest;
-use rowlock_sql_postgres::plan::catalog::{Action, ForeignKey, Index, Table, Timing, Trigger};
+use rowlock_sql_postgres::plan::catalog::{
+    ForeignKey, Index, ReferentialAction, Table, Timing, Trigger,
+};
 use rowlock_sql_postgres::plan::write::Assignment;
 use rowlock_sql_postgres::plan::{column_map, descendants};
 
 /// A change of a row that foreign keys may have to look at.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Event {
+pub(crate) enum RowEvent {
     /// A new row.
     Insert(Row),
     /// The old row and the new one.
@@ -48,15 +50,15 @@ pub(crate) enum Event {
     Key(Rc<[Value]>),
 }
 
-impl Event {
+impl RowEvent {
     /// The event of a partition's row as one of the table above it.
-    fn seen_from(&self, map: Option<&[usize]>) -> Event {
-        let seen = |row: &Row| ancestors_row(map, row);
+    fn for_ancestor(&self, map: Option<&[usize]>) -> RowEvent {
+        let seen = |row: &Row| to_ancestor_row(map, row);
         match self {
-            Event::Insert(row) => Event::Insert(seen(row)),
-            Event::Update(old, new) => Event::Update(seen(old), seen(new)),
-            Event::Delete(row) => Event::Delete(seen(row)),
-            Event::Key(key) => Event::Key(Rc::clone(key)),
+            RowEvent::Insert(row) => RowEvent::Insert(seen(row)),
+            RowEvent::Update(old, new) => RowEvent::Update(seen(old), seen(new)),
+            RowEvent::Delete(row) => RowEvent::Delete(seen(row)),
+            RowEvent::Key(key) => RowEvent::Key(Rc::clone(key)),
         }
     }
 
@@ -64,22 +66,22 @@ impl Event {
     pub(crate) fn digest(&self, digest: &mut Digest) {
         std::mem::discriminant(self).hash(digest);
         match self {
-            Event::Insert(row) | Event::Delete(row) => row.hash(digest),
-            Event::Update(old, new) => (old, new).hash(digest),
-            Event::Key(key) => key.hash(digest),
+            RowEvent::Insert(row) | RowEvent::Delete(row) => row.hash(digest),
+            RowEvent::Update(old, new) => (old, new).hash(digest),
+            RowEvent::Key(key) => key.hash(digest),
         }
     }
 }
 
 /// A queued event.
 #[derive(Clone, Debug)]
-pub(super) struct Queued {
+pub(super) struct QueuedEvent {
     table: RelId,
-    event: Event,
+    event: RowEvent,
     /// The new version; of a deleted row, the old one.
     version: VersionId,
     /// The old version was made by the same transaction.
-    own: bool,
+    same_transaction: bool,
     /// The unique constraint, of a key.
     unique: Option<Arc<str>>,
     /// The row was deleted here because it is in another partition now.
@@ -90,7 +92,7 @@ pub(super) struct Queued {
 
 impl Exec<'_> {
     /// Queues a row change, if a foreign key concerns its table.
-    pub(super) fn queue(&mut self, table: &Table, event: Event, version: VersionId) {
+    pub(super) fn queue(&mut self, table: &Table, event: RowEvent, version: VersionId) {
         self.queue_event(table, event, version, false);
     }
 
@@ -103,7 +105,7 @@ impl Exec<'_> {
         moved: bool,
     ) {
         let before = self.events.len();
-        self.queue_event(table, Event::Delete(old), version, false);
+        self.queue_event(table, RowEvent::Delete(old), version, false);
         for queued in &mut self.events[before..] {
             queued.moved = moved;
         }
@@ -119,34 +121,34 @@ impl Exec<'_> {
         version: VersionId,
         own: bool,
     ) {
-        self.queue_event(table, Event::Update(old, new), version, own);
+        self.queue_event(table, RowEvent::Update(old, new), version, own);
     }
 
-    fn queue_event(&mut self, table: &Table, event: Event, version: VersionId, own: bool) {
+    fn queue_event(&mut self, table: &Table, event: RowEvent, version: VersionId, own: bool) {
         for (name, key) in std::mem::take(&mut self.rechecks) {
-            self.events.push(Queued {
+            self.events.push(QueuedEvent {
                 table: table.id,
-                event: Event::Key(key),
+                event: RowEvent::Key(key),
                 version,
-                own,
+                same_transaction: own,
                 unique: Some(name),
                 moved: false,
                 trigger: None,
             });
         }
-        let referred = |id| self.schema.is_referred_to(id);
+        let referenced = |id| self.schema.has_referencing_keys(id);
         if table.foreign_keys.is_empty()
-            && !referred(table.id)
+            && !referenced(table.id)
             && !(table.partition.is_some()
-                && self.ancestors(table.id).iter().any(|t| referred(t.id)))
+                && self.ancestors(table.id).iter().any(|t| referenced(t.id)))
         {
             return;
         }
-        self.events.push(Queued {
+        self.events.push(QueuedEvent {
             table: table.id,
             event,
             version,
-            own,
+            same_transaction: own,
             unique: None,
             moved: false,
             trigger: None,
@@ -158,15 +160,15 @@ impl Exec<'_> {
         &mut self,
         table: &Table,
         trigger: &Trigger,
-        action: super::trigger::Action,
+        action: super::trigger::TriggerOp,
         old: Option<&Row>,
         new: Option<&Row>,
     ) {
-        self.events.push(Queued {
+        self.events.push(QueuedEvent {
             table: table.id,
-            event: Event::Insert([].into()),
+            event: RowEvent::Insert([].into()),
             version: rowlock_engine::world::Slot(0),
-            own: false,
+            same_transaction: false,
             unique: None,
             moved: false,
             trigger: Some(Box::new(QueuedTrigger {
@@ -183,7 +185,7 @@ impl Exec<'_> {
         &mut self,
         table: &Table,
         trigger: &Trigger,
-        action: super::trigger::Action,
+        action: super::trigger::TriggerOp,
     ) {
         self.events.retain(|queued| match &queued.trigger {
             Some(other) => {
@@ -204,7 +206,7 @@ impl Exec<'_> {
             new,
         } = queued;
         if trigger.each_row {
-            self.call_trigger(Firing {
+            self.call_trigger(TriggerContext {
                 trigger,
                 table,
                 action: *action,
@@ -226,34 +228,34 @@ impl Exec<'_> {
         Ok(())
     }
 
-    fn fire(&mut self, queued: &Queued) -> Result<(), Stop> {
+    fn fire(&mut self, queued: &QueuedEvent) -> Result<(), Stop> {
         let schema = Rc::clone(&self.schema);
         if let Some(trigger) = &queued.trigger {
             let Some(table) = schema.tables.get(&queued.table) else {
                 return Ok(());
             };
             let QueuedTrigger {
-                trigger: what,
+                trigger: subject,
                 old,
                 new,
                 ..
             } = &**trigger;
-            if !self.is_deferred(&what.name, what.deferrable, what.deferred) {
+            if !self.is_deferred(&subject.name, subject.deferrable, subject.deferred) {
                 return self.fire_queued(table, trigger);
             }
             let event = match (old, new) {
-                (Some(old), Some(new)) => Event::Update(Row::clone(old), Row::clone(new)),
-                (Some(old), None) => Event::Delete(Row::clone(old)),
-                (None, Some(new)) => Event::Insert(Row::clone(new)),
+                (Some(old), Some(new)) => RowEvent::Update(Row::clone(old), Row::clone(new)),
+                (Some(old), None) => RowEvent::Delete(Row::clone(old)),
+                (None, Some(new)) => RowEvent::Insert(Row::clone(new)),
                 (None, None) => return Ok(()),
             };
-            let queued = Queued {
+            let queued = QueuedEvent {
                 event,
                 ..queued.clone()
             };
-            return self.defer(table, &what.name, &queued);
+            return self.defer(table, &subject.name, &queued);
         }
-        if let (Event::Key(key), Some(name)) = (&queued.event, &queued.unique) {
+        if let (RowEvent::Key(key), Some(name)) = (&queued.event, &queued.unique) {
             let Some(table) = schema.tables.get(&queued.table) else {
                 return Ok(());
             };
@@ -268,13 +270,13 @@ impl Exec<'_> {
         let Some(table) = schema.tables.get(&queued.table) else {
             return Ok(());
         };
-        if !matches!(queued.event, Event::Insert(_)) {
+        if !matches!(queued.event, RowEvent::Insert(_)) {
             // Keys may refer to a partition or to a table above it.
-            let mut referred = vec![Arc::clone(table)];
+            let mut referenced = vec![Arc::clone(table)];
             if !queued.moved {
-                referred.extend(self.ancestors(queued.table));
+                referenced.extend(self.ancestors(queued.table));
             }
-            for parent in referred {
+            for parent in referenced {
                 let mut keys: Vec<(&Arc<Table>, &ForeignKey)> =
                     schema.references(parent.id).collect();
                 if keys.is_empty() {
@@ -282,8 +284,8 @@ impl Exec<'_> {
                 }
                 keys.sort_by(|a, b| (a.0.id, &a.1.name).cmp(&(b.0.id, &b.1.name)));
                 let map = column_map(&parent, table);
-                let queued = Queued {
-                    event: queued.event.seen_from(map.as_deref()),
+                let queued = QueuedEvent {
+                    event: queued.event.for_ancestor(map.as_deref()),
                     table: parent.id,
                     ..queued.clone()
                 };
@@ -295,10 +297,10 @@ impl Exec<'_> {
         if table.partitioned.is_some() {
             return Ok(());
         }
-        if let Event::Insert(new) | Event::Update(_, new) = &queued.event {
+        if let RowEvent::Insert(new) | RowEvent::Update(_, new) = &queued.event {
             for key in &table.foreign_keys {
-                if let Event::Update(old, _) = &queued.event
-                    && !queued.own
+                if let RowEvent::Update(old, _) = &queued.event
+                    && !queued.same_transaction
                     && same_key(&key.columns, old, new)
                 {
                     continue;
@@ -330,7 +332,7 @@ impl Exec<'_> {
     fn recheck_key(&mut self, table: &Table, index: &Index, key: &Rc<[Value]>) -> Result<(), Stop> {
         let check = self.store.recheck_unique(self.run, index.id, key)?;
         if let UniqueCheck::Conflict(_) = check {
-            let (columns, values) = shown_key(table, index, key);
+            let (columns, values) = format_key(table, index, key);
             return Err(errors::unique(&index.name, &columns, &values).into());
         }
         Ok(())
@@ -340,17 +342,18 @@ impl Exec<'_> {
         &mut self,
         holder: &Table,
         constraint: &Arc<str>,
-        queued: &Queued,
+        queued: &QueuedEvent,
     ) -> Result<(), Stop> {
-        if self.is_last {
-            let what = "what a trigger writes at the end of a transaction, if it is checked then";
-            return Err(DbError::unsupported(what, None).into());
+        if self.runs_deferred {
+            let subject =
+                "what a trigger writes at the end of a transaction, if it is checked then";
+            return Err(DbError::unsupported(subject, None).into());
         }
         if self.run.replay().is_some() {
             return Ok(());
         }
-        let level = self.level();
-        let deferred = Deferred {
+        let level = self.subtransaction_level();
+        let deferred = DeferredCheck {
             table: holder.id,
             constraint: Arc::clone(constraint),
             event: queued.event.clone(),
@@ -364,15 +367,15 @@ impl Exec<'_> {
         Ok(())
     }
 
-    fn level(&self) -> u8 {
+    fn subtransaction_level(&self) -> u8 {
         let levels = self.store.xact(self.session).levels.len();
         u8::try_from(levels.saturating_sub(1)).unwrap_or(u8::MAX)
     }
 
     /// Runs the checks that were deferred to the end of the transaction.
-    pub(crate) fn fire_deferred(&mut self, deferred: &[Deferred]) -> Result<(), Stop> {
+    pub(crate) fn fire_deferred(&mut self, deferred: &[DeferredCheck]) -> Result<(), Stop> {
         let schema = Rc::clone(&self.schema);
-        self.is_last = true;
+        self.runs_deferred = true;
         for check in deferred {
             let Some(holder) = schema.tables.get(&check.table) else {
                 continue;
@@ -380,10 +383,10 @@ impl Exec<'_> {
             let mut triggers = holder.triggers.iter().filter(|t| t.deferrable);
             if let Some(trigger) = triggers.find(|t| t.name == check.constraint) {
                 let (action, old, new) = match check.event.clone() {
-                    Event::Insert(new) => (Fired::Insert, None, Some(new)),
-                    Event::Update(old, new) => (Fired::Update, Some(old), Some(new)),
-                    Event::Delete(old) => (Fired::Delete, Some(old), None),
-                    Event::Key(_) => continue,
+                    RowEvent::Insert(new) => (Fired::Insert, None, Some(new)),
+                    RowEvent::Update(old, new) => (Fired::Update, Some(old), Some(new)),
+                    RowEvent::Delete(old) => (Fired::Delete, Some(old), None),
+                    RowEvent::Key(_) => continue,
                 };
                 let trigger = Arc::new(trigger.clone());
                 let queued = QueuedTrigger {
@@ -396,7 +399,7 @@ impl Exec<'_> {
                 self.fire_events()?;
                 continue;
             }
-            if let Event::Key(key) = &check.event {
+            if let RowEvent::Key(key) = &check.event {
                 let index = holder.indexes.iter().find(|i| i.name == check.constraint);
                 if let Some(index) = index {
                     self.recheck_key(holder, index, key)?;
@@ -411,14 +414,16 @@ impl Exec<'_> {
                 continue;
             };
             match &check.event {
-                Event::Insert(new) | Event::Update(_, new) if check.changed == check.table => {
+                RowEvent::Insert(new) | RowEvent::Update(_, new)
+                    if check.changed == check.table =>
+                {
                     self.check_child(holder, key, new, check.version)?;
                 }
-                Event::Delete(old) | Event::Update(old, _) => {
+                RowEvent::Delete(old) | RowEvent::Update(old, _) => {
                     let changed = self.store.version(check.version).table;
                     self.no_action(holder, key, old, changed)?;
                 }
-                Event::Insert(_) | Event::Key(_) => {}
+                RowEvent::Insert(_) | RowEvent::Key(_) => {}
             }
             self.fire_events()?;
         }
@@ -452,8 +457,8 @@ impl Exec<'_> {
         if self.lock_parent(&parent, key, &values)? {
             return Ok(());
         }
-        let columns = names(table, &key.columns);
-        let shown = shown(table, &key.columns, &values);
+        let columns = format_columns(table, &key.columns);
+        let shown = format_values(table, &key.columns, &values);
         Err(
             errors::foreign_key_missing(&table.name, &key.name, &columns, &shown, &parent.name)
                 .into(),
@@ -467,15 +472,15 @@ impl Exec<'_> {
         key: &ForeignKey,
         values: &[Value],
     ) -> Result<bool, Stop> {
-        self.lock_searched(parent.id, LockMode::RowShare)?;
-        let places = self.places(parent, &key.parent_columns, values)?;
-        for (leaf, _) in places.iter().filter(|(leaf, _)| leaf.table.id != parent.id) {
-            self.lock_searched(leaf.table.id, LockMode::RowShare)?;
+        self.lock_with_indexes(parent.id, LockMode::RowShare)?;
+        let leaves = self.candidate_leaves(parent, &key.parent_columns, values)?;
+        for (leaf, _) in leaves.iter().filter(|(leaf, _)| leaf.table.id != parent.id) {
+            self.lock_with_indexes(leaf.table.id, LockMode::RowShare)?;
         }
         // Rows of a partitioned table are looked for under the newest snapshot.
         self.nested(parent.partitioned.is_some(), |exec| {
-            for (leaf, columns) in &places {
-                let Some(index) = exec.index_of_part(&leaf.table, key.parent_index) else {
+            for (leaf, columns) in &leaves {
+                let Some(index) = exec.partition_index(&leaf.table, key.parent_index) else {
                     continue;
                 };
                 let mut prefix = Vec::new();
@@ -486,7 +491,7 @@ impl Exec<'_> {
                     }
                 }
                 let candidates = exec.store.index_lookup(index.id, &prefix, false);
-                exec.note_lookup(index.id, &prefix, &candidates)?;
+                exec.record_index_lookup(index.id, &prefix, &candidates)?;
                 if exec.lock_matching(&candidates, columns, values)? {
                     return Ok(true);
                 }
@@ -497,14 +502,14 @@ impl Exec<'_> {
 
     /// The stored tables in which rows of a table with these values can be, and where the columns are
     /// in each.
-    fn places(
+    fn candidate_leaves(
         &mut self,
         table: &Arc<Table>,
         columns: &[usize],
         values: &[Value],
     ) -> Result<Vec<(Leaf, Vec<usize>)>, Stop> {
         let Some(partitioning) = &table.partitioned else {
-            return Ok(vec![(Leaf::itself(table), columns.to_vec())]);
+            return Ok(vec![(Leaf::identity(table), columns.to_vec())]);
         };
         let known = partitioning
             .keys
@@ -514,23 +519,23 @@ impl Exec<'_> {
         for (column, value) in columns.iter().zip(values) {
             row[*column] = value.clone();
         }
-        let mut places = Vec::new();
+        let mut leaves = Vec::new();
         for leaf in self.leaves(table) {
-            let own = leaf.own_columns(columns);
+            let own = leaf.to_leaf_columns(columns);
             let direct = leaf.table.parents.first() == Some(&table.id);
             if known && direct {
-                let row: Row = leaf.own_row(row.clone()).into();
-                if !self.belongs(&leaf.table, &row)? {
+                let row: Row = leaf.to_leaf_row(row.clone()).into();
+                if !self.satisfies_partition(&leaf.table, &row)? {
                     continue;
                 }
             }
-            places.push((leaf, own));
+            leaves.push((leaf, own));
         }
-        Ok(places)
+        Ok(leaves)
     }
 
     /// The index of a table that is, or belongs to, an index of a table above it.
-    fn index_of_part(&self, table: &Arc<Table>, id: RelId) -> Option<Index> {
+    fn partition_index(&self, table: &Arc<Table>, id: RelId) -> Option<Index> {
         let chain = self.ancestors(table.id);
         let belongs = |index: &&Index| {
             let mut at = Some(index.id);
@@ -557,7 +562,7 @@ impl Exec<'_> {
         values: &[Value],
     ) -> Result<bool, Stop> {
         for &version in candidates {
-            if !self.has(version, columns, values)
+            if !self.row_has_values(version, columns, values)
                 || !self.store.visible(self.session, &self.snapshot, version)
             {
                 continue;
@@ -565,12 +570,12 @@ impl Exec<'_> {
             match self.lock_row(version, RowLock::KeyShare, WaitPolicy::Block)? {
                 LockOutcome::Locked => return Ok(true),
                 LockOutcome::LockedNewer(newer) => {
-                    if self.has(newer, columns, values) {
+                    if self.row_has_values(newer, columns, values) {
                         return Ok(true);
                     }
                 }
                 LockOutcome::Updated => return Err(errors::concurrent_update().into()),
-                LockOutcome::Deleted if self.keeps_snapshot() => {
+                LockOutcome::Deleted if self.uses_transaction_snapshot() => {
                     return Err(errors::concurrent_update().into());
                 }
                 LockOutcome::Deleted
@@ -582,7 +587,7 @@ impl Exec<'_> {
         Ok(false)
     }
 
-    fn has(&self, version: VersionId, columns: &[usize], values: &[Value]) -> bool {
+    fn row_has_values(&self, version: VersionId, columns: &[usize], values: &[Value]) -> bool {
         let row = self.store.row(version);
         columns
             .iter()
@@ -593,14 +598,14 @@ impl Exec<'_> {
     /// A parent row was deleted, or its key may have changed.
     fn parent_changed(
         &mut self,
-        queued: &Queued,
+        queued: &QueuedEvent,
         child: &Arc<Table>,
         key: &ForeignKey,
     ) -> Result<(), Stop> {
         let (old, new) = match &queued.event {
-            Event::Delete(old) => (old, None),
-            Event::Update(old, new) => (old, Some(new)),
-            Event::Insert(_) | Event::Key(_) => return Ok(()),
+            RowEvent::Delete(old) => (old, None),
+            RowEvent::Update(old, new) => (old, Some(new)),
+            RowEvent::Insert(_) | RowEvent::Key(_) => return Ok(()),
         };
         let changed = self.store.version(queued.version).table;
         let old_values: Vec<Value> = key.parent_columns.iter().map(|c| old[*c].clone()).collect();
@@ -613,12 +618,14 @@ impl Exec<'_> {
             None => key.on_delete,
         };
         match action {
-            Action::NoAction if self.is_deferred(&key.name, key.deferrable, key.deferred) => {
+            ReferentialAction::NoAction
+                if self.is_deferred(&key.name, key.deferrable, key.deferred) =>
+            {
                 self.defer(child, &key.name, queued)
             }
-            Action::NoAction => self.no_action(child, key, old, changed),
-            Action::Restrict => self.refuse(child, key, &old_values, changed),
-            Action::Cascade => match new {
+            ReferentialAction::NoAction => self.no_action(child, key, old, changed),
+            ReferentialAction::Restrict => self.restrict(child, key, &old_values, changed),
+            ReferentialAction::Cascade => match new {
                 None => self.cascade_delete(child, key, &old_values),
                 Some(new) => {
                     let set = key
@@ -630,19 +637,19 @@ impl Exec<'_> {
                     self.set_children(child, key, &old_values, set)
                 }
             },
-            Action::SetNull => {
+            ReferentialAction::SetNull => {
                 let set = key.columns.iter().map(|c| (*c, Value::Null)).collect();
                 self.set_children(child, key, &old_values, set)
             }
-            Action::SetDefault => {
-                let around = Around {
+            ReferentialAction::SetDefault => {
+                let outer = OuterScope {
                     params: &[],
                     outer: None,
                 };
                 let mut set = Vec::new();
                 for c in &key.columns {
                     let value = match &child.columns[*c].default {
-                        Some(default) => self.evaluate(default, &[], around)?,
+                        Some(default) => self.evaluate(default, &[], outer)?,
                         None => Value::Null,
                     };
                     set.push((*c, value));
@@ -667,21 +674,21 @@ impl Exec<'_> {
         if self.lock_parent(&parent, key, &values)? {
             return Ok(());
         }
-        self.refuse(child, key, &values, changed)
+        self.restrict(child, key, &values, changed)
     }
 
     /// 23503 if there is a child with these values.
-    fn refuse(
+    fn restrict(
         &mut self,
         child: &Arc<Table>,
         key: &ForeignKey,
         values: &[Value],
         changed: RelId,
     ) -> Result<(), Stop> {
-        let places = self.child_places(child, key, values, LockMode::RowShare)?;
+        let leaves = self.lock_child_leaves(child, key, values, LockMode::RowShare)?;
         let found = self.nested(true, |exec| {
-            for (leaf, columns) in &places {
-                let candidates = exec.children(&leaf.table, columns, values)?;
+            for (leaf, columns) in &leaves {
+                let candidates = exec.candidate_children(&leaf.table, columns, values)?;
                 if exec.lock_matching(&candidates, columns, values)? {
                     return Ok(true);
                 }
@@ -692,8 +699,8 @@ impl Exec<'_> {
             return Ok(());
         }
         let parent = self.table(key.parent);
-        let columns = names(&parent, &key.parent_columns);
-        let shown = shown(&parent, &key.parent_columns, values);
+        let columns = format_columns(&parent, &key.parent_columns);
+        let shown = format_values(&parent, &key.parent_columns, values);
         // A key that refers to a partitioned table has a part for each of its partitions.
         let parts = descendants(&*self.schema, &parent);
         let (table, name) = match parts.iter().position(|t| t.id == changed) {
@@ -710,23 +717,23 @@ impl Exec<'_> {
     }
 
     /// The tables in which children can be, locked.
-    fn child_places(
+    fn lock_child_leaves(
         &mut self,
         child: &Arc<Table>,
         key: &ForeignKey,
         values: &[Value],
         mode: LockMode,
     ) -> Result<Vec<(Leaf, Vec<usize>)>, Stop> {
-        self.lock_searched(child.id, mode)?;
-        let places = self.places(child, &key.columns, values)?;
-        for (leaf, _) in places.iter().filter(|(leaf, _)| leaf.table.id != child.id) {
-            self.lock_searched(leaf.table.id, mode)?;
+        self.lock_with_indexes(child.id, mode)?;
+        let leaves = self.candidate_leaves(child, &key.columns, values)?;
+        for (leaf, _) in leaves.iter().filter(|(leaf, _)| leaf.table.id != child.id) {
+            self.lock_with_indexes(leaf.table.id, mode)?;
         }
-        Ok(places)
+        Ok(leaves)
     }
 
     /// Where children with these values can be.
-    fn children(
+    fn candidate_children(
         &mut self,
         child: &Table,
         columns: &[usize],
@@ -741,10 +748,10 @@ impl Exec<'_> {
                     .is_some_and(|c| columns.contains(&c))
         });
         let Some(index) = index else {
-            let blind = self.store.may_see_order();
+            let was_order_independent = self.store.begin_order_sensitive();
             let items = self.store.scan(child.id);
-            self.store.is_blind = blind;
-            self.note_scan(child.id, &items)?;
+            self.store.is_blind = was_order_independent;
+            self.record_seq_scan(child.id, &items)?;
             return Ok(items.to_vec());
         };
         let prefix: Vec<Value> = index
@@ -755,10 +762,10 @@ impl Exec<'_> {
                 Some(values[at].clone())
             })
             .collect();
-        let blind = self.store.may_see_order();
+        let was_order_independent = self.store.begin_order_sensitive();
         let found = self.store.index_lookup(index.id, &prefix, false);
-        self.store.is_blind = blind;
-        self.note_lookup(index.id, &prefix, &found)?;
+        self.store.is_blind = was_order_independent;
+        self.record_index_lookup(index.id, &prefix, &found)?;
         Ok(found)
     }
 
@@ -768,12 +775,12 @@ impl Exec<'_> {
         key: &ForeignKey,
         values: &[Value],
     ) -> Result<(), Stop> {
-        refuse_changes(child)?;
-        let places = self.child_places(child, key, values, LockMode::RowExclusive)?;
+        reject_transition_tables(child)?;
+        let leaves = self.lock_child_leaves(child, key, values, LockMode::RowExclusive)?;
         self.nested(true, |exec| {
             exec.before_statement(child, Fired::Delete, &[])?;
-            for (leaf, columns) in &places {
-                for version in exec.children(&leaf.table, columns, values)? {
+            for (leaf, columns) in &leaves {
+                for version in exec.candidate_children(&leaf.table, columns, values)? {
                     exec.delete_child(&leaf.table, columns, values, version)?;
                 }
             }
@@ -794,8 +801,10 @@ impl Exec<'_> {
         }
         if child.has_triggers(Timing::Before, true, Fired::Delete) {
             match self.lock_for_trigger(version, RowLock::Update)? {
-                Replaced::Done(_) => {}
-                Replaced::Newer(newer) if self.has(newer, columns, values) => version = newer,
+                RowWriteResult::Done(_) => {}
+                RowWriteResult::Newer(newer) if self.row_has_values(newer, columns, values) => {
+                    version = newer
+                }
                 _ => return Ok(()),
             }
             let old = Row::clone(self.store.row(version));
@@ -803,8 +812,8 @@ impl Exec<'_> {
                 return Ok(());
             }
         }
-        while let Replaced::Newer(newer) = self.remove(child, version)? {
-            if !self.has(newer, columns, values) {
+        while let RowWriteResult::Newer(newer) = self.remove(child, version)? {
+            if !self.row_has_values(newer, columns, values) {
                 break;
             }
             version = newer;
@@ -835,14 +844,14 @@ impl Exec<'_> {
                 value: rowlock_sql_postgres::plan::expr::Expr::Const(value.clone()),
             })
             .collect();
-        let columns_set = super::trigger::columns_set(&assignments);
-        refuse_changes(child)?;
-        let places = self.child_places(child, key, values, LockMode::RowExclusive)?;
+        let columns_set = super::trigger::assigned_columns(&assignments);
+        reject_transition_tables(child)?;
+        let leaves = self.lock_child_leaves(child, key, values, LockMode::RowExclusive)?;
         self.nested(true, |exec| {
             exec.before_statement(child, Fired::Update, &columns_set)?;
-            for (leaf, columns) in &places {
-                let set = leaf.own_set(&assignments);
-                for version in exec.children(&leaf.table, columns, values)? {
+            for (leaf, columns) in &leaves {
+                let set = leaf.to_leaf_assignments(&assignments);
+                for version in exec.candidate_children(&leaf.table, columns, values)? {
                     exec.set_child(&leaf.table, columns, values, &set, version)?;
                 }
             }
@@ -859,32 +868,36 @@ impl Exec<'_> {
         set: &[Assignment],
         mut version: VersionId,
     ) -> Result<(), Stop> {
-        let around = Around {
+        let outer = OuterScope {
             params: &[],
             outer: None,
         };
         if !self.is_child(version, columns, values)? {
             return Ok(());
         }
-        let assigned = super::trigger::columns_set(set);
+        let assigned = super::trigger::assigned_columns(set);
         if child.has_triggers(Timing::Before, true, Fired::Update) {
-            let strength = super::write::set_strength(child, set);
+            let strength = super::write::lock_mode_for_assignments(child, set);
             match self.lock_for_trigger(version, strength)? {
-                Replaced::Done(_) => {}
-                Replaced::Newer(newer) if self.has(newer, columns, values) => version = newer,
+                RowWriteResult::Done(_) => {}
+                RowWriteResult::Newer(newer) if self.row_has_values(newer, columns, values) => {
+                    version = newer
+                }
                 _ => return Ok(()),
             }
         }
         loop {
             let old = Row::clone(self.store.row(version));
-            let row = self.assigned(set, old.to_vec(), &[], around)?;
+            let row = self.apply_assignments(set, old.to_vec(), &[], outer)?;
             let fired = Fired::Update;
             let Some(row) = self.before_row(child, fired, &assigned, Some(&old), row)? else {
                 return Ok(());
             };
-            let row = self.finish_row(child, row, around)?;
-            match self.replace(child, set, version, row, around)? {
-                Replaced::Newer(newer) if self.has(newer, columns, values) => version = newer,
+            let row = self.finish_row(child, row, outer)?;
+            match self.replace(child, set, version, row, outer)? {
+                RowWriteResult::Newer(newer) if self.row_has_values(newer, columns, values) => {
+                    version = newer
+                }
                 _ => return Ok(()),
             }
         }
@@ -897,12 +910,12 @@ impl Exec<'_> {
         columns: &[usize],
         values: &[Value],
     ) -> Result<bool, Stop> {
-        if !self.has(version, columns, values)
+        if !self.row_has_values(version, columns, values)
             || !self.store.visible(self.session, &self.snapshot, version)
         {
             return Ok(false);
         }
-        if self.keeps_snapshot()
+        if self.uses_transaction_snapshot()
             && let Some(snapshot) = self.transaction_snapshot()
             && !self.store.visible(self.session, &snapshot, version)
         {
@@ -927,7 +940,7 @@ impl Exec<'_> {
         newest: bool,
         f: impl FnOnce(&mut Self) -> Result<R, Stop>,
     ) -> Result<R, Stop> {
-        let keeps = self.keeps_snapshot() && !newest;
+        let keeps = self.uses_transaction_snapshot() && !newest;
         let session = self.session;
         let snapshot = match self.run.replay() {
             Some(Entry::Snapshot(snapshot)) => snapshot,
@@ -968,24 +981,24 @@ impl Exec<'_> {
     /// Locks all indexes of a table, as its planning does.
     pub(super) fn lock_indexes(&mut self, table: RelId, mode: LockMode) {
         self.store
-            .note_lock(self.session, Tag::Indexes(table), mode);
+            .record_lock_for_views(self.session, Tag::Indexes(table), mode);
     }
 
     /// Locks a table that a nested statement reads, and its indexes.
-    fn lock_searched(&mut self, table: RelId, mode: LockMode) -> Result<(), Stop> {
+    fn lock_with_indexes(&mut self, table: RelId, mode: LockMode) -> Result<(), Stop> {
         self.lock_relation(table, mode)?;
         self.lock_indexes(table, mode);
         Ok(())
     }
 
     /// Whether a version was made by the session's own transaction.
-    pub(super) fn is_own(&self, version: VersionId) -> bool {
-        own(self.session, &self.store.version(version).birth)
+    pub(super) fn is_own_version(&self, version: VersionId) -> bool {
+        is_created_by(self.session, &self.store.version(version).creation)
     }
 }
 
-fn own(session: SessionId, birth: &Birth) -> bool {
-    matches!(birth, Birth::Running { owner, .. } if owner.session == session)
+fn is_created_by(session: SessionId, birth: &Creation) -> bool {
+    matches!(birth, Creation::InProgress { owner, .. } if owner.session == session)
 }
 
 fn same_key(columns: &[usize], old: &[Value], new: &[Value]) -> bool {
@@ -994,12 +1007,12 @@ fn same_key(columns: &[usize], old: &[Value], new: &[Value]) -> bool {
     })
 }
 
-fn names(table: &Table, columns: &[usize]) -> String {
+fn format_columns(table: &Table, columns: &[usize]) -> String {
     let names: Vec<&str> = columns.iter().map(|c| &*table.columns[*c].name).collect();
     names.join(", ")
 }
 
-fn shown(table: &Table, columns: &[usize], values: &[Value]) -> String {
+fn format_values(table: &Table, columns: &[usize], values: &[Value]) -> String {
     let texts: Vec<String> = columns
         .iter()
         .zip(values)
@@ -1009,10 +1022,10 @@ fn shown(table: &Table, columns: &[usize], values: &[Value]) -> String {
 }
 
 /// Each cascade is a statement of its own, with tables of changed rows of its own.
-fn refuse_changes(child: &Table) -> Result<(), Stop> {
-    if !child.asks_for_changes() {
+fn reject_transition_tables(child: &Table) -> Result<(), Stop> {
+    if !child.has_transition_tables() {
         return Ok(());
     }
-    let what = "transition tables of what a foreign key changes";
-    Err(DbError::unsupported(what, None).into())
+    let subject = "transition tables of what a foreign key changes";
+    Err(DbError::unsupported(subject, None).into())
 }

@@ -8,7 +8,7 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 
 use super::{Exec, Stop};
-use crate::txn::two_phase::is_seat;
+use crate::txn::two_phase::is_dummy_session;
 use crate::utility::role::SUPERUSER;
 use crate::{AdvisoryKey, Entry, LockMode, LockScope, Store, Tag, WaitPolicy, errors, pid};
 use rowlock_engine::server_ids::{random, random_uuid};
@@ -31,21 +31,21 @@ impl Exec<'_> {
     ) -> Result<Value, Stop> {
         use HostFunction as F;
         if !function.reads_clock() {
-            uncommitted::see();
+            uncommitted::mark_observed();
         }
         match function {
             F::TransactionTimestamp => {
                 self.read_clock();
-                Ok(Value::TimestampTz(self.moment.transaction_micros))
+                Ok(Value::TimestampTz(self.context.transaction_micros))
             }
             F::StatementTimestamp => {
                 self.read_clock();
-                Ok(Value::TimestampTz(self.moment.statement_micros))
+                Ok(Value::TimestampTz(self.context.statement_micros))
             }
             F::ClockTimestamp => {
                 // Later than the statement's beginning, and than the time before.
                 self.clock_reads += 1;
-                let passed = self.clock_reads.min(self.store.spare_micros());
+                let passed = self.clock_reads.min(self.store.remaining_auto_micros());
                 self.run
                     .once_value(|| Ok(Value::TimestampTz(self.store.now_micros() + passed)))
             }
@@ -58,10 +58,10 @@ impl Exec<'_> {
                 args.get(2).and_then(Value::as_bool).unwrap_or(true),
             ),
             F::AdvisoryLock {
-                attempt,
+                try_lock,
                 shared,
                 transaction,
-            } => self.advisory_lock(args, attempt, shared, transaction),
+            } => self.advisory_lock(args, try_lock, shared, transaction),
             F::AdvisoryUnlock { shared } => self.advisory_unlock(args, shared),
             F::AdvisoryUnlockAll => self.run.once_value(|| {
                 self.store.unlock_all(self.session);
@@ -70,22 +70,22 @@ impl Exec<'_> {
             F::Sleep => self.sleep(args),
             F::BackendPid => Ok(Value::Int(pid(self.session))),
             F::TerminateBackend => self.signal(int(args, 0), errors::terminated()),
-            F::CancelBackend => self.signal(int(args, 0), errors::cancelled_by_user()),
+            F::CancelBackend => self.signal(int(args, 0), errors::canceled_by_user()),
             F::BlockingPids => {
-                let of = session_of(int(args, 0));
+                let of = session_for_pid(int(args, 0));
                 self.run.once_value(|| {
-                    let blockers = of.map_or(Vec::new(), |s| blockers(self.store, s));
+                    let blockers = of.map_or(Vec::new(), |s| blocking_pids(self.store, s));
                     Ok(Value::Array(blockers.into()))
                 })
             }
             F::SessionIsBlocked => {
-                let of = session_of(int(args, 0));
+                let of = session_for_pid(int(args, 0));
                 let among = match args.get(1) {
                     Some(Value::Array(pids)) => Arc::clone(pids),
                     _ => [].into(),
                 };
                 self.run.once_value(|| {
-                    let blockers = of.map_or(Vec::new(), |s| blockers(self.store, s));
+                    let blockers = of.map_or(Vec::new(), |s| blocking_pids(self.store, s));
                     Ok(Value::Bool(blockers.iter().any(|b| among.contains(b))))
                 })
             }
@@ -108,13 +108,13 @@ impl Exec<'_> {
             F::CurrentSetting => self.current_setting(args),
             F::SetConfig => self.set_config(args),
             F::Random => self.run.once_value(|| {
-                let nth = self.store.draw(self.session);
+                let nth = self.store.next_random_index(self.session);
                 // 53 bits, as many as a number between 0 and 1 can have.
                 let bits = random(self.session, 2 * nth) >> 11;
                 Ok(Value::Float(bits as f64 / (1_u64 << 53) as f64))
             }),
             F::RandomUuid => self.run.once_value(|| {
-                let nth = self.store.draw(self.session);
+                let nth = self.store.next_random_index(self.session);
                 Ok(Value::text(random_uuid(self.session, nth)))
             }),
             F::Version => Ok(Value::text("PostgreSQL 15.18 (simulated)")),
@@ -147,17 +147,19 @@ impl Exec<'_> {
                 let (schema, name) = qualified::split(text(args, 0));
                 match self.schema.relation(schema.as_deref(), &name) {
                     Some(_) => {
-                        let shown = qualified::shown(&*self.schema, schema.as_deref(), &name);
+                        let shown =
+                            qualified::regclass_name(&*self.schema, schema.as_deref(), &name);
                         Ok(Value::text(shown))
                     }
                     None => Err(errors::undefined_table(text(args, 0)).into()),
                 }
             }
-            F::RelationIfAny => {
+            F::ToRegclass => {
                 let (schema, name) = qualified::split(text(args, 0));
                 Ok(match self.schema.relation(schema.as_deref(), &name) {
                     Some(_) => {
-                        let shown = qualified::shown(&*self.schema, schema.as_deref(), &name);
+                        let shown =
+                            qualified::regclass_name(&*self.schema, schema.as_deref(), &name);
                         Value::text(shown)
                     }
                     None => Value::Null,
@@ -167,7 +169,7 @@ impl Exec<'_> {
                 let id = int(args, 0);
                 let name = u32::try_from(id).ok().and_then(|id| {
                     self.schema
-                        .shown_name(rowlock_sql_postgres::plan::catalog::RelationId(id))
+                        .regclass_name(rowlock_sql_postgres::plan::catalog::RelationId(id))
                 });
                 Ok(match name {
                     Some(name) => Value::Text(name),
@@ -200,7 +202,7 @@ impl Exec<'_> {
     }
 
     fn sequence_named(&self, name: &str) -> Result<Arc<Sequence>, Stop> {
-        match self.schema.named(name) {
+        match self.schema.resolve_relation(name) {
             Some(Relation::Sequence(sequence)) => Ok(sequence),
             Some(_) => Err(errors::not_a_sequence(&qualified::split(name).1).into()),
             None => Err(errors::undefined_table(name).into()),
@@ -212,8 +214,8 @@ impl Exec<'_> {
     fn open_sequence(&mut self, name: &str) -> Result<Arc<Sequence>, Stop> {
         let found = self.sequence_named(name)?;
         if &*self.role() != SUPERUSER {
-            let what = "drawing from a sequence as another role";
-            return Err(unsupported(what));
+            let feature = "drawing from a sequence as another role";
+            return Err(unsupported(feature));
         }
         self.lock_relation(found.id, LockMode::RowExclusive)?;
         let (schema, _) = self.store.schema_of(self.session);
@@ -231,7 +233,7 @@ impl Exec<'_> {
 
     fn next_value(&mut self, name: &str) -> Result<Value, Stop> {
         let sequence = self.open_sequence(name)?;
-        let modes = self.moment.modes;
+        let modes = self.context.modes;
         self.run.once_value(|| {
             if modes.read_only {
                 return Err(errors::read_only_transaction("nextval()").into());
@@ -247,7 +249,7 @@ impl Exec<'_> {
             };
             self.store
                 .set_sequence(self.session, sequence.id, next, true);
-            let drawn = &mut self.store.session_mut(self.session).drawn;
+            let drawn = &mut self.store.session_mut(self.session).generated;
             let drawn = Rc::make_mut(drawn);
             drawn.values.insert(sequence.id, next);
             drawn.last = Some(sequence.id);
@@ -257,7 +259,7 @@ impl Exec<'_> {
 
     fn current_value(&mut self, name: &str) -> Result<Value, Stop> {
         let sequence = self.sequence_named(name)?;
-        let drawn = &self.store.session(self.session).drawn;
+        let drawn = &self.store.session(self.session).generated;
         match drawn.values.get(&sequence.id) {
             Some(value) => Ok(Value::Int(*value)),
             None => Err(errors::currval_undefined(&sequence.name).into()),
@@ -265,7 +267,7 @@ impl Exec<'_> {
     }
 
     fn last_value(&mut self) -> Result<Value, Stop> {
-        let drawn = &self.store.session(self.session).drawn;
+        let drawn = &self.store.session(self.session).generated;
         match drawn.last.and_then(|id| drawn.values.get(&id)) {
             Some(value) => Ok(Value::Int(*value)),
             None => Err(errors::lastval_undefined().into()),
@@ -274,7 +276,7 @@ impl Exec<'_> {
 
     fn set_value(&mut self, name: &str, value: i64, called: bool) -> Result<Value, Stop> {
         let sequence = self.open_sequence(name)?;
-        let read_only = self.moment.modes.read_only;
+        let read_only = self.context.modes.read_only;
         self.run.once_value(|| {
             if read_only {
                 return Err(errors::read_only_transaction("setval()").into());
@@ -292,7 +294,7 @@ impl Exec<'_> {
             self.store
                 .set_sequence(self.session, sequence.id, value, called);
             if called {
-                let drawn = &mut self.store.session_mut(self.session).drawn;
+                let drawn = &mut self.store.session_mut(self.session).generated;
                 Rc::make_mut(drawn).values.insert(sequence.id, value);
             }
             Ok(Value::Int(value))
@@ -302,7 +304,7 @@ impl Exec<'_> {
     fn advisory_lock(
         &mut self,
         args: &[Value],
-        attempt: bool,
+        try_lock: bool,
         shared: bool,
         transaction: bool,
     ) -> Result<Value, Stop> {
@@ -315,13 +317,13 @@ impl Exec<'_> {
             } else {
                 LockScope::Session
             },
-            if attempt {
+            if try_lock {
                 WaitPolicy::Skip
             } else {
                 WaitPolicy::Block
             },
         )?;
-        Ok(if attempt {
+        Ok(if try_lock {
             Value::Bool(granted)
         } else {
             void()
@@ -362,7 +364,7 @@ impl Exec<'_> {
 
     /// `pg_terminate_backend`, `pg_cancel_backend`: whether there is such a session.
     fn signal(&mut self, to: i64, error: DbError) -> Result<Value, Stop> {
-        let target = session_of(to).filter(|s| s.0 < self.store.session_count());
+        let target = session_for_pid(to).filter(|s| s.0 < self.store.session_count());
         if target == Some(self.session) {
             return Err(error.into());
         }
@@ -395,7 +397,7 @@ impl Exec<'_> {
 
     /// The settings that belong to the transaction, as `SHOW` prints them.
     pub(super) fn transaction_setting(&self, name: &str) -> Option<Arc<str>> {
-        let modes = self.moment.modes;
+        let modes = self.context.modes;
         crate::utility::control::transaction_setting(modes, name)
     }
 
@@ -436,7 +438,7 @@ impl Exec<'_> {
                 };
                 items(&values[0]).iter().map(items).collect()
             }
-            SetFunction::Unnest => side_by_side(&values),
+            SetFunction::Unnest => zip_arrays(&values),
             SetFunction::SeriesInt => single(integer_series(&values)?),
             SetFunction::SeriesTimestamp => single(datetime::series(&values)?),
             SetFunction::JsonElements { text, binary } => {
@@ -462,12 +464,12 @@ impl Exec<'_> {
     }
 }
 
-fn unsupported(what: &str) -> Stop {
-    DbError::unsupported(what, None).into()
+fn unsupported(feature: &str) -> Stop {
+    DbError::unsupported(feature, None).into()
 }
 
 /// The items of arrays side by side; short ones are filled up with NULL.
-fn side_by_side(arrays: &[Value]) -> Vec<Vec<Value>> {
+fn zip_arrays(arrays: &[Value]) -> Vec<Vec<Value>> {
     let items = |array: &Value| match array {
         Value::Array(items) => items.to_vec(),
         _ => Vec::new(),
@@ -514,23 +516,26 @@ fn advance(sequence: &Sequence, last: i64) -> Result<i64, DbError> {
         _ if sequence.increment > 0 => {
             Err(errors::sequence_exhausted(&sequence.name, sequence.max))
         }
-        _ => Err(errors::sequence_ran_down(&sequence.name, sequence.min)),
+        _ => Err(errors::sequence_reached_minimum(
+            &sequence.name,
+            sequence.min,
+        )),
     }
 }
 
 /// The process numbers that a session waits for.
-fn blockers(store: &Store, session: SessionId) -> Vec<Value> {
+fn blocking_pids(store: &Store, session: SessionId) -> Vec<Value> {
     if session.0 >= store.session_count() || !store.is_waiting(session) {
         return Vec::new();
     }
     let blockers = store.blockers(session);
     // A prepared transaction has no process.
-    let process = |s: &SessionId| if is_seat(*s) { 0 } else { pid(*s) };
+    let process = |s: &SessionId| if is_dummy_session(*s) { 0 } else { pid(*s) };
     blockers.iter().map(|s| Value::Int(process(s))).collect()
 }
 
 /// The session with a process number, whether or not it was ever opened.
-fn session_of(of: i64) -> Option<SessionId> {
+fn session_for_pid(of: i64) -> Option<SessionId> {
     u8::try_from(of.checked_sub(pid(SessionId(0)))?)
         .ok()
         .map(SessionId)

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use rowlock_model::{DbError, Value};
 
-use super::bound::{Around, Bound};
-use super::order::{Group, Order};
+use super::bound::{BoundRow, OuterScope};
+use super::order::{GroupKey, RowComparator};
 use super::{Exec, Flow, Stop};
 use crate::RelId;
 use rowlock_sql_postgres::plan::catalog::{IndexMethod, Table};
@@ -16,21 +16,21 @@ use rowlock_sql_postgres::plan::expr::{
 use rowlock_sql_postgres::plan::query::{Access, Grouping, RangeKind, Select};
 
 /// A row between the source and the targets.
-struct Line {
-    bound: Vec<Bound>,
+struct IntermediateRow {
+    bound: Vec<BoundRow>,
     group: Vec<Value>,
     windows: Vec<Value>,
 }
 
 /// The running state of one aggregate.
-struct Running {
+struct AggregateState {
     accumulator: Accumulator,
     /// Arguments kept back for `ORDER BY` inside the call: sort keys, then the arguments.
-    held: Vec<(Vec<Value>, Vec<Value>)>,
+    buffered: Vec<(Vec<Value>, Vec<Value>)>,
 }
 
 /// The index that has the answer to `min` or `max` at one end, and whether that is its far end.
-fn extreme_of(table: &Table, aggregate: &Aggregate) -> Option<(RelId, bool)> {
+fn min_max_index(table: &Table, aggregate: &Aggregate) -> Option<(RelId, bool)> {
     let wants_least = match aggregate.function {
         AggregateFunction::Min => true,
         AggregateFunction::Max => false,
@@ -62,41 +62,41 @@ impl Exec<'_> {
     pub(super) fn grouped_rows(
         &mut self,
         select: &Select,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<Vec<Vec<Value>>, Stop> {
         let mut lines = match &select.grouping {
-            Some(grouping) => self.groups(select, grouping, around)?,
+            Some(grouping) => self.groups(select, grouping, outer)?,
             None => {
                 let mut lines = Vec::new();
-                self.source(&select.source, around, None, &mut |_, bound| {
-                    lines.push(Line {
+                self.source(&select.source, outer, None, &mut |_, bound| {
+                    lines.push(IntermediateRow {
                         bound: bound.to_vec(),
                         group: Vec::new(),
                         windows: Vec::new(),
                     });
-                    Ok(Flow::More)
+                    Ok(Flow::Continue)
                 })?;
                 lines
             }
         };
         for window in &select.windows {
-            self.window_values(window, &mut lines, around)?;
+            self.window_values(window, &mut lines, outer)?;
         }
         let mut rows = Vec::with_capacity(lines.len());
         for line in &lines {
-            rows.push(self.line_values(&select.targets, line, around)?);
+            rows.push(self.eval_on_intermediate(&select.targets, line, outer)?);
         }
         Ok(rows)
     }
 
-    fn line_values(
+    fn eval_on_intermediate(
         &mut self,
         exprs: &[expr::Expr],
-        line: &Line,
-        around: Around<'_>,
+        line: &IntermediateRow,
+        outer: OuterScope<'_>,
     ) -> Result<Vec<Value>, Stop> {
         self.bind_addresses(&line.bound);
-        around.with_more(&line.bound, &line.group, &line.windows, |scope| {
+        outer.with_group_scope(&line.bound, &line.group, &line.windows, |scope| {
             exprs
                 .iter()
                 .map(|e| Ok(expr::eval(e, scope, self)?.into_owned()))
@@ -107,11 +107,11 @@ impl Exec<'_> {
     /// SERIALIZABLE: the server answers `min` and `max` of the leading column of an index from an end
     /// of it, and reads no other row. Notes that; whether it did, so that the scan of all rows that
     /// is made here counts for nothing.
-    fn note_extremes(
+    fn record_min_max_reads(
         &mut self,
         select: &Select,
         grouping: &Grouping,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         let ([entry], false) = (&select.source.range[..], grouping.explicit) else {
             return Ok(false);
@@ -124,13 +124,13 @@ impl Exec<'_> {
         }
         let mut ends = Vec::new();
         for aggregate in &grouping.aggregates {
-            match extreme_of(table, aggregate) {
+            match min_max_index(table, aggregate) {
                 Some(end) => ends.push(end),
                 None => return Ok(false),
             }
         }
         for ((index, backward), aggregate) in ends.iter().zip(&grouping.aggregates) {
-            let mut extreme = Bound::default();
+            let mut extreme = BoundRow::default();
             let entries = self.store.index_scan(*index, *backward);
             let mut found = Vec::new();
             for entry in entries.iter().filter(|entry| !entry.key[0].is_null()) {
@@ -142,13 +142,13 @@ impl Exec<'_> {
                     continue;
                 }
                 let bound = [self.bind(entry.version)];
-                if self.all_hold(&select.source.filter, &bound, around)? {
+                if self.all_hold(&select.source.filter, &bound, outer)? {
                     [extreme] = bound;
                     break;
                 }
             }
-            self.note_versions(*index, &found)?;
-            self.trace_extreme(&select.source, aggregate, extreme, around);
+            self.record_index_end_scan(*index, &found)?;
+            self.trace_extreme(&select.source, aggregate, extreme, outer);
         }
         Ok(!ends.is_empty())
     }
@@ -158,45 +158,45 @@ impl Exec<'_> {
         &mut self,
         select: &Select,
         grouping: &Grouping,
-        around: Around<'_>,
-    ) -> Result<Vec<Line>, Stop> {
-        let mut index: BTreeMap<Group, usize> = BTreeMap::new();
-        let mut groups: Vec<(Vec<Value>, Vec<Running>)> = Vec::new();
+        outer: OuterScope<'_>,
+    ) -> Result<Vec<IntermediateRow>, Stop> {
+        let mut index: BTreeMap<GroupKey, usize> = BTreeMap::new();
+        let mut groups: Vec<(Vec<Value>, Vec<AggregateState>)> = Vec::new();
         if !grouping.explicit {
-            groups.push((Vec::new(), start(&grouping.aggregates)));
+            groups.push((Vec::new(), initial_states(&grouping.aggregates)));
         }
-        let unnoted = self.note_extremes(select, grouping, around)?;
-        let before = std::mem::replace(&mut self.unnoted, unnoted);
-        self.source(&select.source, around, None, &mut |exec, bound| {
-            let place = if grouping.explicit {
-                let key = exec.project(&grouping.keys, bound, around)?;
+        let recorded_elsewhere = self.record_min_max_reads(select, grouping, outer)?;
+        let before = std::mem::replace(&mut self.reads_recorded_elsewhere, recorded_elsewhere);
+        self.source(&select.source, outer, None, &mut |exec, bound| {
+            let group_index = if grouping.explicit {
+                let key = exec.project(&grouping.keys, bound, outer)?;
                 let next = groups.len();
-                let place = *index.entry(Group(key.clone())).or_insert(next);
-                if place == next {
-                    groups.push((key, start(&grouping.aggregates)));
+                let group_index = *index.entry(GroupKey(key.clone())).or_insert(next);
+                if group_index == next {
+                    groups.push((key, initial_states(&grouping.aggregates)));
                 }
-                place
+                group_index
             } else {
                 0
             };
-            for (aggregate, running) in grouping.aggregates.iter().zip(&mut groups[place].1) {
-                exec.accumulate(aggregate, running, bound, around)?;
+            for (aggregate, running) in grouping.aggregates.iter().zip(&mut groups[group_index].1) {
+                exec.accumulate(aggregate, running, bound, outer)?;
             }
-            Ok(Flow::More)
+            Ok(Flow::Continue)
         })?;
-        self.unnoted = before;
+        self.reads_recorded_elsewhere = before;
         let mut lines = Vec::with_capacity(groups.len());
         for (mut group, running) in groups {
             for (aggregate, running) in grouping.aggregates.iter().zip(running) {
-                group.push(self.finish(aggregate, running)?);
+                group.push(self.finish_aggregate(aggregate, running)?);
             }
-            let line = Line {
+            let line = IntermediateRow {
                 bound: Vec::new(),
                 group,
                 windows: Vec::new(),
             };
             if let Some(having) = &grouping.having {
-                let passes = around.with_more(&[], &line.group, &[], |scope| {
+                let passes = outer.with_group_scope(&[], &line.group, &[], |scope| {
                     expr::test(having, scope, self)
                 })?;
                 if passes != Some(true) {
@@ -211,31 +211,35 @@ impl Exec<'_> {
     fn accumulate(
         &mut self,
         aggregate: &Aggregate,
-        running: &mut Running,
-        bound: &[Bound],
-        around: Around<'_>,
+        running: &mut AggregateState,
+        bound: &[BoundRow],
+        outer: OuterScope<'_>,
     ) -> Result<(), Stop> {
         if let Some(filter) = &aggregate.filter {
-            let passes = around.with(bound, |scope| expr::test(filter, scope, self))?;
+            let passes = outer.with_scope(bound, |scope| expr::test(filter, scope, self))?;
             if passes != Some(true) {
                 return Ok(());
             }
         }
-        let args = self.project(&aggregate.args, bound, around)?;
+        let args = self.project(&aggregate.args, bound, outer)?;
         if aggregate.sort.is_empty() {
             running.accumulator.add(aggregate, &args)?;
         } else {
-            let keys = self.project(&aggregate.order, bound, around)?;
-            running.held.push((keys, args));
+            let keys = self.project(&aggregate.order, bound, outer)?;
+            running.buffered.push((keys, args));
         }
         Ok(())
     }
 
-    fn finish(&mut self, aggregate: &Aggregate, mut running: Running) -> Result<Value, Stop> {
+    fn finish_aggregate(
+        &mut self,
+        aggregate: &Aggregate,
+        mut running: AggregateState,
+    ) -> Result<Value, Stop> {
         if !aggregate.sort.is_empty() {
             let order = self.order(&aggregate.sort);
-            running.held.sort_by(|a, b| order.compare(&a.0, &b.0));
-            for (_, args) in &running.held {
+            running.buffered.sort_by(|a, b| order.compare(&a.0, &b.0));
+            for (_, args) in &running.buffered {
                 running.accumulator.add(aggregate, args)?;
             }
         }
@@ -247,14 +251,14 @@ impl Exec<'_> {
     fn window_values(
         &mut self,
         window: &Window,
-        lines: &mut Vec<Line>,
-        around: Around<'_>,
+        lines: &mut Vec<IntermediateRow>,
+        outer: OuterScope<'_>,
     ) -> Result<(), Stop> {
         let partition: Vec<expr::Expr> = window.partition.iter().map(|(e, _)| e.clone()).collect();
         let mut keyed = Vec::with_capacity(lines.len());
         for line in std::mem::take(lines) {
-            let partition = Group(self.line_values(&partition, &line, around)?);
-            let keys = self.line_values(&window.order, &line, around)?;
+            let partition = GroupKey(self.eval_on_intermediate(&partition, &line, outer)?);
+            let keys = self.eval_on_intermediate(&window.order, &line, outer)?;
             keyed.push((partition, keys, line));
         }
         let order = self.order(&window.sort);
@@ -266,7 +270,7 @@ impl Exec<'_> {
                     .iter()
                     .take_while(|k| k.0 == keyed[from].0)
                     .count();
-            self.window_partition(window, &mut keyed[from..to], &order, around)?;
+            self.window_partition(window, &mut keyed[from..to], &order, outer)?;
             from = to;
         }
         lines.extend(keyed.into_iter().map(|(_, _, line)| line));
@@ -276,9 +280,9 @@ impl Exec<'_> {
     fn window_partition(
         &mut self,
         window: &Window,
-        rows: &mut [(Group, Vec<Value>, Line)],
-        order: &Order,
-        around: Around<'_>,
+        rows: &mut [(GroupKey, Vec<Value>, IntermediateRow)],
+        order: &RowComparator,
+        outer: OuterScope<'_>,
     ) -> Result<(), Stop> {
         let mut from = 0;
         let mut dense = 0;
@@ -289,7 +293,7 @@ impl Exec<'_> {
         let arguments: Vec<expr::Expr> = window.function.arguments().into_iter().cloned().collect();
         let mut given = Vec::with_capacity(rows.len());
         for row in rows.iter() {
-            given.push(self.line_values(&arguments, &row.2, around)?);
+            given.push(self.eval_on_intermediate(&arguments, &row.2, outer)?);
         }
         let count = rows.len();
         while from < rows.len() {
@@ -305,7 +309,7 @@ impl Exec<'_> {
             {
                 for row in &rows[from..to] {
                     if let Some(filter) = &aggregate.filter {
-                        let passes = around.with_more(
+                        let passes = outer.with_group_scope(
                             &row.2.bound,
                             &row.2.group,
                             &row.2.windows,
@@ -315,7 +319,7 @@ impl Exec<'_> {
                             continue;
                         }
                     }
-                    let args = self.line_values(&aggregate.args, &row.2, around)?;
+                    let args = self.eval_on_intermediate(&aggregate.args, &row.2, outer)?;
                     running.add(aggregate, &args)?;
                 }
             }
@@ -355,8 +359,8 @@ fn positional(
     Ok(match function {
         WindowFunction::PercentRank if count <= 1 => Value::Float(0.0),
         WindowFunction::PercentRank => Value::Float(from as f64 / (count - 1) as f64),
-        WindowFunction::CumulativeShare => Value::Float(to as f64 / count as f64),
-        WindowFunction::Tile(_) => tile(&given[0][0], i, count)?,
+        WindowFunction::CumeDist => Value::Float(to as f64 / count as f64),
+        WindowFunction::Ntile(_) => ntile(&given[0][0], i, count)?,
         WindowFunction::FirstValue(_) => of(0),
         WindowFunction::LastValue(_) => of(to - 1),
         WindowFunction::NthValue(..) => match given[i][1].as_int() {
@@ -368,7 +372,7 @@ fn positional(
             Some(n) if n as usize <= to => of(n as usize - 1),
             Some(_) => Value::Null,
         },
-        WindowFunction::Shifted { back, .. } => {
+        WindowFunction::LeadLag { backward: back, .. } => {
             let Some(offset) = given[i][1].as_int() else {
                 return Ok(Value::Null);
             };
@@ -384,7 +388,7 @@ fn positional(
 }
 
 /// `ntile(n)`: the first groups are larger by one where the rows do not divide evenly.
-fn tile(groups: &Value, i: usize, count: usize) -> Result<Value, DbError> {
+fn ntile(groups: &Value, i: usize, count: usize) -> Result<Value, DbError> {
     let Some(groups) = groups.as_int() else {
         return Ok(Value::Null);
     };
@@ -402,12 +406,12 @@ fn tile(groups: &Value, i: usize, count: usize) -> Result<Value, DbError> {
     }))
 }
 
-fn start(aggregates: &[Aggregate]) -> Vec<Running> {
+fn initial_states(aggregates: &[Aggregate]) -> Vec<AggregateState> {
     aggregates
         .iter()
-        .map(|aggregate| Running {
+        .map(|aggregate| AggregateState {
             accumulator: Accumulator::new(aggregate),
-            held: Vec::new(),
+            buffered: Vec::new(),
         })
         .collect()
 }

@@ -8,20 +8,20 @@ use super::walk::{self, Visitor};
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::expr::Expr;
 use rowlock_sql_postgres::plan::query::{
-    Cte, CteBody, Query, RangeEntry, RangeKind, Strength, SubPlan,
+    Cte, CteBody, LockStrength, Query, RangeEntry, RangeKind, SubPlan,
 };
 use rowlock_sql_postgres::plan::write::Write;
 use rowlock_sql_postgres::plan::{Plan, PlanKind};
 
 /// Facts about a planned statement that every run of it needs.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Info {
+pub(crate) struct PlanInfo {
     /// Its common table expressions, by number.
     pub(super) ctes: Vec<Arc<Cte>>,
     /// How often each is read; a reader that runs many times counts as many.
     pub(super) readers: Vec<u32>,
     /// It reads system columns.
-    pub(super) addresses: bool,
+    pub(super) reads_system_columns: bool,
     /// The server's views that it reads.
     pub(super) views: Vec<Arc<str>>,
     /// It changes data.
@@ -29,73 +29,73 @@ pub(crate) struct Info {
     /// It looks at the clock.
     pub(crate) reads_clock: bool,
     /// A certain time is written in it.
-    has_instants: bool,
+    has_timestamp_constants: bool,
     /// The strength of the first `FOR` clause, if there is one.
-    pub(crate) locks_rows: Option<Strength>,
+    pub(crate) locks_rows: Option<LockStrength>,
     /// See [`rowlock_sql_postgres::plan::is_blind`].
-    pub(crate) is_blind: bool,
+    pub(crate) is_order_independent: bool,
     /// See [`rowlock_sql_postgres::plan::is_bag`].
-    pub(crate) is_bag: bool,
+    pub(crate) yields_same_bag: bool,
 }
 
-impl Info {
+impl PlanInfo {
     /// About a plan.
-    pub(crate) fn of(plan: &Plan) -> Info {
-        let mut finder = Finder::default();
+    pub(crate) fn analyze(plan: &Plan) -> PlanInfo {
+        let mut analyzer = Analyzer::default();
         match &plan.kind {
-            PlanKind::Query(query) => walk::query(&mut finder, query),
-            PlanKind::Write(write) => walk::write(&mut finder, write),
+            PlanKind::Query(query) => walk::query(&mut analyzer, query),
+            PlanKind::Write(write) => walk::write(&mut analyzer, write),
             PlanKind::Do(_) => {}
             PlanKind::Ddl(ddl) => {
                 if let Ddl::CreateTable {
                     fill: Some(query), ..
                 } = &**ddl
                 {
-                    walk::query(&mut finder, query);
+                    walk::query(&mut analyzer, query);
                 }
             }
         }
-        finder.info.is_blind = rowlock_sql_postgres::plan::is_blind(plan);
-        finder.info.is_bag = rowlock_sql_postgres::plan::is_bag(plan);
-        finder.finish()
+        analyzer.info.is_order_independent = rowlock_sql_postgres::plan::is_order_independent(plan);
+        analyzer.info.yields_same_bag = rowlock_sql_postgres::plan::yields_same_bag(plan);
+        analyzer.finish()
     }
 }
 
-impl Info {
+impl PlanInfo {
     /// The statement is run.
     #[inline]
-    pub(super) fn look_at_clock(&self) {
-        if self.has_instants {
-            clock::see();
+    pub(super) fn observe_timestamp_constants(&self) {
+        if self.has_timestamp_constants {
+            clock::mark_observed();
         }
     }
 }
 
 /// A query with a row-lock clause, as the error for read-only transactions calls it.
-pub(crate) fn locking_query(strength: Strength) -> &'static str {
+pub(crate) fn locking_command_name(strength: LockStrength) -> &'static str {
     match strength {
-        Strength::KeyShare => "SELECT FOR KEY SHARE",
-        Strength::Share => "SELECT FOR SHARE",
-        Strength::NoKeyUpdate => "SELECT FOR NO KEY UPDATE",
-        Strength::Update => "SELECT FOR UPDATE",
+        LockStrength::KeyShare => "SELECT FOR KEY SHARE",
+        LockStrength::Share => "SELECT FOR SHARE",
+        LockStrength::NoKeyUpdate => "SELECT FOR NO KEY UPDATE",
+        LockStrength::Update => "SELECT FOR UPDATE",
     }
 }
 
 #[derive(Default)]
-struct Finder {
-    info: Info,
+struct Analyzer {
+    info: PlanInfo,
 }
 
-impl Finder {
-    fn reader(&mut self, place: usize, weight: u32) {
-        if self.info.readers.len() <= place {
-            self.info.readers.resize(place + 1, 0);
+impl Analyzer {
+    fn add_reader(&mut self, index: usize, weight: u32) {
+        if self.info.readers.len() <= index {
+            self.info.readers.resize(index + 1, 0);
         }
-        self.info.readers[place] += weight;
+        self.info.readers[index] += weight;
     }
 
     /// Readers inside something that may run many times.
-    fn many_times(&mut self, query: &Query) {
+    fn count_repeated_readers(&mut self, query: &Query) {
         struct Readers(Vec<usize>);
         impl Visitor for Readers {
             fn entry(&mut self, entry: &RangeEntry, _locked: bool) {
@@ -106,29 +106,29 @@ impl Finder {
         }
         let mut readers = Readers(Vec::new());
         walk::query(&mut readers, query);
-        for place in readers.0 {
-            self.reader(place, 1);
+        for index in readers.0 {
+            self.add_reader(index, 1);
         }
     }
 
     fn sub_plan(&mut self, plan: &SubPlan) {
-        if !plan.once {
-            self.many_times(&plan.query);
+        if !plan.uncorrelated {
+            self.count_repeated_readers(&plan.query);
         }
     }
 
-    fn finish(mut self) -> Info {
+    fn finish(mut self) -> PlanInfo {
         let n = self.info.ctes.len();
         self.info.readers.resize(n, 0);
         self.info
     }
 }
 
-impl Visitor for Finder {
+impl Visitor for Analyzer {
     fn expr(&mut self, expr: &Expr) {
         match expr {
-            Expr::System { .. } => self.info.addresses = true,
-            Expr::Const(value) => self.info.has_instants |= value.is_instant(),
+            Expr::System { .. } => self.info.reads_system_columns = true,
+            Expr::Const(value) => self.info.has_timestamp_constants |= value.has_finite_timestamp(),
             Expr::Host { function, .. } => self.info.reads_clock |= function.reads_clock(),
             Expr::Subquery(plan)
             | Expr::Exists(plan)
@@ -155,8 +155,8 @@ impl Visitor for Finder {
 
     fn entry(&mut self, entry: &RangeEntry, _locked: bool) {
         match &entry.kind {
-            RangeKind::Cte(id) => self.reader(id.0 as usize, 1),
-            RangeKind::Subquery(query) if entry.lateral => self.many_times(query),
+            RangeKind::Cte(id) => self.add_reader(id.0 as usize, 1),
+            RangeKind::Subquery(query) if entry.lateral => self.count_repeated_readers(query),
             RangeKind::Virtual(view) if !self.info.views.contains(&view.name) => {
                 self.info.views.push(Arc::clone(&view.name));
             }
@@ -165,13 +165,13 @@ impl Visitor for Finder {
     }
 
     fn cte(&mut self, cte: &Cte) {
-        let place = cte.id.0 as usize;
-        while self.info.ctes.len() <= place {
+        let index = cte.id.0 as usize;
+        while self.info.ctes.len() <= index {
             self.info.ctes.push(Arc::new(cte.clone()));
         }
-        self.info.ctes[place] = Arc::new(cte.clone());
+        self.info.ctes[index] = Arc::new(cte.clone());
         if let CteBody::Recursive { .. } = cte.body {
-            self.reader(place, 1);
+            self.add_reader(index, 1);
         }
     }
 }

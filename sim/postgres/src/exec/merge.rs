@@ -8,9 +8,9 @@
 
 use rowlock_model::{DbError, Row};
 
-use super::bound::{Around, Bound, BoundRows};
-use super::trigger::{Action, columns_set};
-use super::write::Replaced;
+use super::bound::{BoundRow, BoundRows, OuterScope};
+use super::trigger::{TriggerOp, assigned_columns};
+use super::write::RowWriteResult;
 use super::{Exec, Flow, Stop};
 use crate::{RowLock, VersionId};
 use rowlock_sql_postgres::plan::catalog::Timing;
@@ -18,7 +18,7 @@ use rowlock_sql_postgres::plan::expr;
 use rowlock_sql_postgres::plan::write::{Assignment, Merge, MergeAction, MergeWhen};
 
 /// What came of the actions for a row that matched.
-enum Matched {
+enum MatchOutcome {
     /// It is dealt with.
     Done,
     /// It does not match any more.
@@ -26,70 +26,71 @@ enum Matched {
 }
 
 impl Exec<'_> {
-    pub(super) fn merge(&mut self, merge: &Merge, around: Around<'_>) -> Result<u64, Stop> {
-        self.open_ctes(&merge.with, around);
+    pub(super) fn merge(&mut self, merge: &Merge, outer: OuterScope<'_>) -> Result<u64, Stop> {
+        self.open_ctes(&merge.with, outer);
         let updated: Vec<usize> = merge
             .actions
             .iter()
             .filter_map(|when| match &when.action {
-                MergeAction::Update { set } => Some(columns_set(set)),
+                MergeAction::Update { set } => Some(assigned_columns(set)),
                 _ => None,
             })
             .flatten()
             .collect();
-        let does =
-            |wanted: fn(&MergeAction) -> bool| merge.actions.iter().any(|w| wanted(&w.action));
-        let inserts = does(|a| matches!(a, MergeAction::Insert { .. }));
-        let updates = does(|a| matches!(a, MergeAction::Update { .. }));
-        let deletes = does(|a| matches!(a, MergeAction::Delete));
+        let has_action = |predicate: fn(&MergeAction) -> bool| {
+            merge.actions.iter().any(|w| predicate(&w.action))
+        };
+        let inserts = has_action(|a| matches!(a, MergeAction::Insert { .. }));
+        let updates = has_action(|a| matches!(a, MergeAction::Update { .. }));
+        let deletes = has_action(|a| matches!(a, MergeAction::Delete));
         if inserts {
-            self.before_statement(&merge.table, Action::Insert, &[])?;
+            self.before_statement(&merge.table, TriggerOp::Insert, &[])?;
         }
         if updates {
-            self.before_statement(&merge.table, Action::Update, &updated)?;
+            self.before_statement(&merge.table, TriggerOp::Update, &updated)?;
         }
         if deletes {
-            self.before_statement(&merge.table, Action::Delete, &[])?;
+            self.before_statement(&merge.table, TriggerOp::Delete, &[])?;
         }
         let mut affected = 0;
-        self.source(&merge.source, around, None, &mut |exec, bound| {
+        self.source(&merge.source, outer, None, &mut |exec, bound| {
             let mut bound = BoundRows::from(&*bound);
             if bound[0].version.is_some()
-                && let Matched::Done =
-                    exec.merge_matched(merge, &mut bound, around, &mut affected)?
+                && let MatchOutcome::Done =
+                    exec.merge_matched(merge, &mut bound, outer, &mut affected)?
             {
-                return Ok(Flow::More);
+                return Ok(Flow::Continue);
             }
-            bound[0] = Bound::default();
-            exec.merge_not_matched(merge, &bound, around, &mut affected)?;
-            Ok(Flow::More)
+            bound[0] = BoundRow::default();
+            exec.merge_not_matched(merge, &bound, outer, &mut affected)?;
+            Ok(Flow::Continue)
         })?;
         if deletes {
-            self.after_statement(&merge.table, Action::Delete, &[]);
+            self.after_statement(&merge.table, TriggerOp::Delete, &[]);
         }
         if updates {
-            self.after_statement(&merge.table, Action::Update, &updated);
+            self.after_statement(&merge.table, TriggerOp::Update, &updated);
         }
         if inserts {
-            self.after_statement(&merge.table, Action::Insert, &[]);
+            self.after_statement(&merge.table, TriggerOp::Insert, &[]);
         }
         Ok(affected)
     }
 
     /// The first action of a kind whose condition holds.
-    fn chosen<'m>(
+    fn select_merge_clause<'m>(
         &mut self,
         merge: &'m Merge,
         matched: bool,
-        bound: &[Bound],
-        around: Around<'_>,
+        bound: &[BoundRow],
+        outer: OuterScope<'_>,
     ) -> Result<Option<&'m MergeWhen>, Stop> {
         for when in merge.actions.iter().filter(|w| w.matched == matched) {
             let Some(condition) = &when.condition else {
                 return Ok(Some(when));
             };
             self.bind_addresses(bound);
-            let holds = around.with(bound, |scope| expr::test(condition, scope, self))?;
+            let holds = outer.with_scope(bound, |scope| expr::test(condition, scope, self))?;
             if holds == Some(true) {
                 return Ok(Some(when));
             }
@@ -101,61 +102,61 @@ impl Exec<'_> {
         &mut self,
         merge: &Merge,
         bound: &mut BoundRows,
-        around: Around<'_>,
+        outer: OuterScope<'_>,
         affected: &mut u64,
-    ) -> Result<Matched, Stop> {
+    ) -> Result<MatchOutcome, Stop> {
         loop {
             let Some(version) = bound[0].version else {
-                return Ok(Matched::NotMatched);
+                return Ok(MatchOutcome::NotMatched);
             };
-            let Some(when) = self.chosen(merge, true, bound, around)? else {
-                return Ok(Matched::Done);
+            let Some(when) = self.select_merge_clause(merge, true, bound, outer)? else {
+                return Ok(MatchOutcome::Done);
             };
             let outcome = match &when.action {
-                MergeAction::Nothing | MergeAction::Insert { .. } => return Ok(Matched::Done),
+                MergeAction::Nothing | MergeAction::Insert { .. } => return Ok(MatchOutcome::Done),
                 MergeAction::Delete => self.merge_delete(merge, version)?,
                 MergeAction::Update { set } => {
-                    self.merge_update(merge, set, version, bound, around)?
+                    self.merge_update(merge, set, version, bound, outer)?
                 }
             };
             self.trace_target(&merge.source, version, &outcome);
             match outcome {
-                Replaced::Done(_) => {
+                RowWriteResult::Done(_) => {
                     *affected += 1;
-                    return Ok(Matched::Done);
+                    return Ok(MatchOutcome::Done);
                 }
-                Replaced::Skip => return Ok(Matched::Done),
-                Replaced::Gone => return Ok(Matched::NotMatched),
-                Replaced::Again => {
+                RowWriteResult::Skip => return Ok(MatchOutcome::Done),
+                RowWriteResult::Deleted => return Ok(MatchOutcome::NotMatched),
+                RowWriteResult::SelfModified => {
                     return Err(DbError::postgres(
                         "21000",
                         "MERGE command cannot affect row a second time",
                     )
                     .into());
                 }
-                Replaced::Newer(newer) => {
-                    bound[0] = self.bind_at(&merge.source.range[0], newer);
-                    if !self.passes_again(&merge.source, bound, around)? {
-                        return Ok(Matched::NotMatched);
+                RowWriteResult::Newer(newer) => {
+                    bound[0] = self.bind_for_entry(&merge.source.range[0], newer);
+                    if !self.recheck_write_predicate(&merge.source, bound, outer)? {
+                        return Ok(MatchOutcome::NotMatched);
                     }
                 }
             }
         }
     }
 
-    fn merge_delete(&mut self, merge: &Merge, version: VersionId) -> Result<Replaced, Stop> {
+    fn merge_delete(&mut self, merge: &Merge, version: VersionId) -> Result<RowWriteResult, Stop> {
         let leaf = self.leaf_of(&merge.table, &merge.source.range[0], version);
         if leaf
             .table
-            .has_triggers(Timing::Before, true, Action::Delete)
+            .has_triggers(Timing::Before, true, TriggerOp::Delete)
         {
             match self.lock_for_trigger(version, RowLock::Update)? {
-                Replaced::Done(_) => {}
+                RowWriteResult::Done(_) => {}
                 other => return Ok(other),
             }
             let old = Row::clone(self.store.row(version));
             if !self.before_delete(&leaf.table, &old)? {
-                return Ok(Replaced::Skip);
+                return Ok(RowWriteResult::Skip);
             }
         }
         self.remove(&leaf.table, version)
@@ -166,36 +167,36 @@ impl Exec<'_> {
         merge: &Merge,
         set: &[Assignment],
         version: VersionId,
-        bound: &[Bound],
-        around: Around<'_>,
-    ) -> Result<Replaced, Stop> {
+        bound: &[BoundRow],
+        outer: OuterScope<'_>,
+    ) -> Result<RowWriteResult, Stop> {
         let leaf = self.leaf_of(&merge.table, &merge.source.range[0], version);
         let old = self.store.row(version).to_vec();
-        let row = self.assigned(&leaf.own_set(set), old, bound, around)?;
-        self.write_updated(&merge.table, set, &leaf, version, row, around)
+        let row = self.apply_assignments(&leaf.to_leaf_assignments(set), old, bound, outer)?;
+        self.write_updated(&merge.table, set, &leaf, version, row, outer)
     }
 
     fn merge_not_matched(
         &mut self,
         merge: &Merge,
-        bound: &[Bound],
-        around: Around<'_>,
+        bound: &[BoundRow],
+        outer: OuterScope<'_>,
         affected: &mut u64,
     ) -> Result<(), Stop> {
         let Some(MergeWhen {
             action: MergeAction::Insert { values },
             ..
-        }) = self.chosen(merge, false, bound, around)?
+        }) = self.select_merge_clause(merge, false, bound, outer)?
         else {
             return Ok(());
         };
-        let row = self.project(values, bound, around)?;
+        let row = self.project(values, bound, outer)?;
         let (leaf, row) = self.route(&merge.table, row)?;
-        let Some(row) = self.before_row(&leaf.table, Action::Insert, &[], None, row)? else {
+        let Some(row) = self.before_row(&leaf.table, TriggerOp::Insert, &[], None, row)? else {
             return Ok(());
         };
-        let row = self.finish_row(&leaf.table, row, around)?;
-        self.store_row(&leaf.table, &row, around)?;
+        let row = self.finish_row(&leaf.table, row, outer)?;
+        self.store_row(&leaf.table, &row, outer)?;
         *affected += 1;
         Ok(())
     }

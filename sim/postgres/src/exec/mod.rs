@@ -59,20 +59,20 @@ use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Notice, Row, Value};
 
-use self::bound::Around;
+use self::bound::OuterScope;
 use self::cte::CteState;
-pub(crate) use self::foreign_key::Event;
-pub(crate) use self::info::{Info, locking_query};
+pub(crate) use self::foreign_key::RowEvent;
+pub(crate) use self::info::{PlanInfo, locking_command_name};
 pub(super) use self::routine::FrameEnd;
 pub(crate) use self::view::{view, view_name};
-use crate::session::state::Modes;
+use crate::session::state::TransactionModes;
 use crate::storage::catalog::Schema;
 use crate::{
-    Follow, IndexKeyValues, LockOutcome, RelId, RowLock, Run, Snapshot, Stop, Store, VersionId,
-    WaitPolicy,
+    Follow, IndexKeyValues, LockOutcome, RelId, RowLock, Snapshot, StatementJournal, Stop, Store,
+    VersionId, WaitPolicy,
 };
 use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SystemColumn};
-use rowlock_sql_postgres::plan::query::{SubPlan, Wanted};
+use rowlock_sql_postgres::plan::query::{SubPlan, SubqueryKind};
 use rowlock_sql_postgres::plan::routine::Routine;
 use rowlock_sql_postgres::plan::types::Type;
 
@@ -80,61 +80,61 @@ use rowlock_sql_postgres::plan::types::Type;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flow {
     /// Go on.
-    More,
+    Continue,
     /// Stop: enough rows.
-    Enough,
+    Done,
 }
 
 /// The statement that runs, as its functions see it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Moment {
+pub(super) struct StatementContext {
     /// `now()`.
     pub(super) transaction_micros: i64,
     /// `statement_timestamp()`.
     pub(super) statement_micros: i64,
     /// The characteristics of the transaction.
-    pub(super) modes: Modes,
+    pub(super) modes: TransactionModes,
 }
 
 /// One statement being run.
 pub(super) struct Exec<'e> {
     pub(super) store: &'e mut Store,
     /// The journal.
-    pub(super) run: &'e mut Run,
+    pub(super) run: &'e mut StatementJournal,
     pub(super) session: SessionId,
     /// What the running query sees; nested statements set their own.
     pub(super) snapshot: Snapshot,
-    pub(super) moment: Moment,
+    pub(super) context: StatementContext,
     pub(super) schema: Rc<Schema>,
     /// The search path of the running function, if it has one of its own.
     search_path: Option<Arc<str>>,
     /// What was found out about the statement when it was planned.
-    pub(super) info: Rc<Info>,
+    pub(super) info: Rc<PlanInfo>,
     ctes: Vec<CteState>,
     /// Results of sub-selects that are run once.
-    once: Vec<Option<Arc<[Row]>>>,
+    init_plan_results: Vec<Option<Arc<[Row]>>>,
     /// The versions of bound rows, if the statement reads system columns.
     addresses: Vec<(*const Value, VersionId)>,
     pub(super) notices: Vec<Notice>,
     /// Row changes that foreign keys look at when the statement ends.
-    events: Vec<foreign_key::Queued>,
+    events: Vec<foreign_key::QueuedEvent>,
     /// The keys of deferrable unique constraints that the row just written may share with others.
     rechecks: Vec<(Arc<str>, IndexKeyValues)>,
     /// SERIALIZABLE: what the running scan reads is noted elsewhere.
-    unnoted: bool,
+    reads_recorded_elsewhere: bool,
     /// The query blocks that run, if somebody wants to know what they read.
-    blocks: Vec<traces::Block>,
+    blocks: Vec<traces::BlockTrace>,
     /// For which tables the running statement has fired its triggers `BEFORE` the statement: actions of
     /// foreign keys are part of it, and fire them once.
-    statement_fired: Vec<(RelId, trigger::Action)>,
+    statement_fired: Vec<(RelId, trigger::TriggerOp)>,
     /// It runs what was deferred to the end of the transaction.
-    is_last: bool,
+    runs_deferred: bool,
     /// The rows that the statement has changed, of tables with triggers that ask for them.
-    changed: Vec<trigger::Changed>,
+    changed: Vec<trigger::TransitionRows>,
     /// Partitions that the running statement has routed rows to.
     routed: Vec<RelId>,
     /// The part of its rows that the next query is asked for, as the planner takes it; 0: all.
-    part: f64,
+    tuple_fraction: f64,
     /// How many functions run inside each other.
     depth: usize,
     /// A statement of a function has run.
@@ -156,35 +156,35 @@ impl<'e> Exec<'e> {
     #[inline]
     pub(super) fn new(
         store: &'e mut Store,
-        run: &'e mut Run,
+        run: &'e mut StatementJournal,
         snapshot: Snapshot,
-        moment: Moment,
+        context: StatementContext,
         schema: Rc<Schema>,
-        info: Rc<Info>,
+        info: Rc<PlanInfo>,
     ) -> Exec<'e> {
-        info.look_at_clock();
+        info.observe_timestamp_constants();
         Exec {
             session: run.session,
             store,
             run,
             snapshot,
-            moment,
+            context,
             schema,
             search_path: None,
-            once: Vec::new(),
+            init_plan_results: Vec::new(),
             info,
             ctes: Vec::new(),
             addresses: Vec::new(),
             notices: Vec::new(),
             events: Vec::new(),
             rechecks: Vec::new(),
-            unnoted: false,
+            reads_recorded_elsewhere: false,
             blocks: Vec::new(),
             statement_fired: Vec::new(),
-            is_last: false,
+            runs_deferred: false,
             changed: Vec::new(),
             routed: Vec::new(),
-            part: 0.0,
+            tuple_fraction: 0.0,
             depth: 0,
             nested_ran: false,
             opened: Vec::new(),
@@ -204,14 +204,14 @@ impl<'e> Exec<'e> {
     }
 
     /// Whether the transaction keeps one snapshot (REPEATABLE READ).
-    pub(super) fn keeps_snapshot(&self) -> bool {
+    pub(super) fn uses_transaction_snapshot(&self) -> bool {
         use rowlock_model::Isolation::{RepeatableRead, Serializable};
-        matches!(self.moment.modes.isolation, RepeatableRead | Serializable)
+        matches!(self.context.modes.isolation, RepeatableRead | Serializable)
     }
 
     /// Whether the transaction is SERIALIZABLE.
     pub(super) fn is_serializable(&self) -> bool {
-        self.moment.modes.isolation == rowlock_model::Isolation::Serializable
+        self.context.modes.isolation == rowlock_model::Isolation::Serializable
     }
 
     /// The schema that the statement sees.
@@ -226,8 +226,8 @@ impl<'e> Exec<'e> {
         strength: RowLock,
         policy: WaitPolicy,
     ) -> Result<LockOutcome, Stop> {
-        uncommitted::see();
-        let follow = Follow::select(!self.keeps_snapshot());
+        uncommitted::mark_observed();
+        let follow = Follow::select(!self.uses_transaction_snapshot());
         self.store
             .lock_row(self.run, &self.snapshot, version, strength, policy, follow)
     }
@@ -247,7 +247,7 @@ impl expr::Host for Exec<'_> {
         self.function(function, args)
     }
 
-    fn routine(
+    fn call_user_function(
         &mut self,
         routine: &Arc<Routine>,
         types: &[Type],
@@ -256,43 +256,43 @@ impl expr::Host for Exec<'_> {
         self.call_routine(routine, types, args)
     }
 
-    fn rows(&mut self, plan: &SubPlan, scope: &Scope<'_>) -> Result<Arc<[Row]>, Stop> {
-        let place = plan.id.0 as usize;
-        if plan.once
-            && let Some(Some(rows)) = self.once.get(place)
+    fn subquery_rows(&mut self, plan: &SubPlan, scope: &Scope<'_>) -> Result<Arc<[Row]>, Stop> {
+        let index = plan.id.0 as usize;
+        if plan.uncorrelated
+            && let Some(Some(rows)) = self.init_plan_results.get(index)
         {
             return Ok(Arc::clone(rows));
         }
-        let most = match plan.wanted {
-            Wanted::Exists => 1,
-            Wanted::Scalar | Wanted::Row => 2,
-            Wanted::Rows => usize::MAX,
+        let max_rows = match plan.kind {
+            SubqueryKind::Exists => 1,
+            SubqueryKind::Scalar | SubqueryKind::Row => 2,
+            SubqueryKind::Rows => usize::MAX,
         };
         let mut rows: Vec<Row> = Vec::new();
-        self.part = match plan.wanted {
-            Wanted::Exists => 1.0,
-            Wanted::Rows => 0.5,
-            Wanted::Scalar | Wanted::Row => 0.0,
+        self.tuple_fraction = match plan.kind {
+            SubqueryKind::Exists => 1.0,
+            SubqueryKind::Rows => 0.5,
+            SubqueryKind::Scalar | SubqueryKind::Row => 0.0,
         };
-        self.query(&plan.query, Around::inside(scope), &mut |_, row| {
+        self.query(&plan.query, OuterScope::nested_in(scope), &mut |_, row| {
             rows.push(row);
-            Ok(if rows.len() >= most {
-                Flow::Enough
+            Ok(if rows.len() >= max_rows {
+                Flow::Done
             } else {
-                Flow::More
+                Flow::Continue
             })
         })?;
         let rows: Arc<[Row]> = rows.into();
-        if plan.once {
-            if self.once.len() <= place {
-                self.once.resize(place + 1, None);
+        if plan.uncorrelated {
+            if self.init_plan_results.len() <= index {
+                self.init_plan_results.resize(index + 1, None);
             }
-            self.once[place] = Some(Arc::clone(&rows));
+            self.init_plan_results[index] = Some(Arc::clone(&rows));
         }
         Ok(rows)
     }
 
-    fn system(
+    fn read_system_column(
         &mut self,
         column: SystemColumn,
         entry: usize,

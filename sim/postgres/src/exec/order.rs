@@ -13,7 +13,7 @@ use rowlock_sql_postgres::plan::types::Type;
 
 /// `ORDER BY`, ready to compare rows.
 #[derive(Clone, Debug)]
-pub(super) struct Order {
+pub(super) struct RowComparator {
     keys: Vec<Key>,
 }
 
@@ -26,16 +26,16 @@ struct Key {
     labels: Option<Arc<EnumType>>,
 }
 
-impl Order {
+impl RowComparator {
     /// By the first value alone, NULLs last.
-    pub(super) fn of_first(descending: bool) -> Order {
+    pub(super) fn by_first_column(descending: bool) -> RowComparator {
         let key = Key {
             position: 0,
             descending,
             nulls_first: false,
             labels: None,
         };
-        Order { keys: vec![key] }
+        RowComparator { keys: vec![key] }
     }
 
     /// Compares two rows.
@@ -66,7 +66,7 @@ impl Key {
             (false, false) => {}
         }
         let ordering = match &self.labels {
-            Some(labels) => position(labels, a).cmp(&position(labels, b)),
+            Some(labels) => label_position(labels, a).cmp(&label_position(labels, b)),
             None => compare_values(a, b),
         };
         if self.descending {
@@ -78,14 +78,14 @@ impl Key {
 }
 
 /// Where a label is in its enumeration.
-pub(super) fn position(labels: &EnumType, value: &Value) -> Option<usize> {
+pub(super) fn label_position(labels: &EnumType, value: &Value) -> Option<usize> {
     let text = value.as_str()?;
     labels.labels.iter().position(|label| &**label == text)
 }
 
 impl Exec<'_> {
     /// Prepares the keys of an `ORDER BY`.
-    pub(super) fn order(&mut self, keys: &[SortKey]) -> Order {
+    pub(super) fn order(&mut self, keys: &[SortKey]) -> RowComparator {
         let keys = keys
             .iter()
             .map(|key| Key {
@@ -98,30 +98,30 @@ impl Exec<'_> {
                 },
             })
             .collect();
-        Order { keys }
+        RowComparator { keys }
     }
 }
 
 /// Values as keys of grouping, `DISTINCT` and set operations: NULLs are equal to each other.
 #[derive(Clone, Debug)]
-pub(super) struct Group(pub(super) Vec<Value>);
+pub(super) struct GroupKey(pub(super) Vec<Value>);
 
-impl PartialEq for Group {
-    fn eq(&self, other: &Group) -> bool {
+impl PartialEq for GroupKey {
+    fn eq(&self, other: &GroupKey) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Group {}
+impl Eq for GroupKey {}
 
-impl PartialOrd for Group {
-    fn partial_cmp(&self, other: &Group) -> Option<Ordering> {
+impl PartialOrd for GroupKey {
+    fn partial_cmp(&self, other: &GroupKey) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Group {
-    fn cmp(&self, other: &Group) -> Ordering {
+impl Ord for GroupKey {
+    fn cmp(&self, other: &GroupKey) -> Ordering {
         self.0
             .iter()
             .zip(&other.0)

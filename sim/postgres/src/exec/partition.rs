@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
 
-use super::bound::{Around, Bound};
+use super::bound::{BoundRow, OuterScope};
 use super::constraint::{failing_row, output_text};
 use super::{Exec, Stop};
 use crate::{LockMode, RelId, VersionId};
@@ -17,7 +17,7 @@ use rowlock_sql_postgres::plan::write::Assignment;
 use rowlock_sql_postgres::plan::{column_map, descendants};
 
 /// Outside any row.
-const NOWHERE: Around<'static> = Around {
+const EMPTY_SCOPE: OuterScope<'static> = OuterScope {
     params: &[],
     outer: None,
 };
@@ -33,7 +33,7 @@ pub(super) struct Leaf {
 
 impl Leaf {
     /// A table that stands for itself.
-    pub(super) fn itself(table: &Arc<Table>) -> Leaf {
+    pub(super) fn identity(table: &Arc<Table>) -> Leaf {
         Leaf {
             table: Arc::clone(table),
             map: None,
@@ -41,24 +41,24 @@ impl Leaf {
     }
 
     /// A row of the ancestor as one of this table.
-    pub(super) fn own_row(&self, row: Vec<Value>) -> Vec<Value> {
+    pub(super) fn to_leaf_row(&self, row: Vec<Value>) -> Vec<Value> {
         let Some(map) = &self.map else { return row };
         let mut own = vec![Value::Null; self.table.columns.len()];
         for (value, at) in row.into_iter().zip(map.iter()) {
-            if let Some(place) = own.get_mut(*at) {
-                *place = value;
+            if let Some(slot) = own.get_mut(*at) {
+                *slot = value;
             }
         }
         own
     }
 
     /// A row of this table as one of the ancestor.
-    pub(super) fn ancestors_row(&self, row: &Row) -> Row {
-        ancestors_row(self.map.as_deref(), row)
+    pub(super) fn to_ancestor_row(&self, row: &Row) -> Row {
+        to_ancestor_row(self.map.as_deref(), row)
     }
 
     /// Assignments to the ancestor's columns as such to this table's.
-    pub(super) fn own_set<'s>(&self, set: &'s [Assignment]) -> Cow<'s, [Assignment]> {
+    pub(super) fn to_leaf_assignments<'s>(&self, set: &'s [Assignment]) -> Cow<'s, [Assignment]> {
         let Some(map) = &self.map else {
             return Cow::Borrowed(set);
         };
@@ -70,7 +70,7 @@ impl Leaf {
     }
 
     /// Columns of the ancestor as columns of this table.
-    pub(super) fn own_columns(&self, columns: &[usize]) -> Vec<usize> {
+    pub(super) fn to_leaf_columns(&self, columns: &[usize]) -> Vec<usize> {
         match &self.map {
             None => columns.to_vec(),
             Some(map) => columns.iter().map(|c| map[*c]).collect(),
@@ -79,7 +79,7 @@ impl Leaf {
 }
 
 /// A row of a descendant with the columns of its ancestor.
-pub(super) fn ancestors_row(map: Option<&[usize]>, row: &Row) -> Row {
+pub(super) fn to_ancestor_row(map: Option<&[usize]>, row: &Row) -> Row {
     match map {
         None => Row::clone(row),
         Some(map) => map
@@ -110,7 +110,7 @@ impl Exec<'_> {
         version: VersionId,
     ) -> Leaf {
         let Some(members) = &entry.members else {
-            return Leaf::itself(table);
+            return Leaf::identity(table);
         };
         let stored = self.store.version(version).table;
         match members.iter().find(|m| m.table.id == stored) {
@@ -118,24 +118,24 @@ impl Exec<'_> {
                 table: Arc::clone(&member.table),
                 map: member.columns.clone(),
             },
-            None => Leaf::itself(&self.table(stored)),
+            None => Leaf::identity(&self.table(stored)),
         }
     }
 
     /// A stored row as an entry of the range table binds it.
-    pub(super) fn bind_at(&self, entry: &RangeEntry, version: VersionId) -> Bound {
+    pub(super) fn bind_for_entry(&self, entry: &RangeEntry, version: VersionId) -> BoundRow {
         let Some(members) = &entry.members else {
             return self.bind(version);
         };
         let stored = self.store.version(version).table;
         let member = members.iter().find(|m| m.table.id == stored);
         let map = member.and_then(|m| m.columns.as_deref());
-        Bound::stored(ancestors_row(map, self.store.row(version)), version)
+        BoundRow::stored(to_ancestor_row(map, self.store.row(version)), version)
     }
 
     /// A stored row of a leaf, with the columns of its ancestor.
-    pub(super) fn bind_of(&self, leaf: &Leaf, version: VersionId) -> Bound {
-        Bound::stored(leaf.ancestors_row(self.store.row(version)), version)
+    pub(super) fn bind_for_leaf(&self, leaf: &Leaf, version: VersionId) -> BoundRow {
+        BoundRow::stored(leaf.to_ancestor_row(self.store.row(version)), version)
     }
 
     /// Finds the partition that a new row of a table belongs to, and locks it. The row is given back
@@ -146,7 +146,7 @@ impl Exec<'_> {
         row: Vec<Value>,
     ) -> Result<(Leaf, Vec<Value>), Stop> {
         if root.partitioned.is_none() {
-            return Ok((Leaf::itself(root), row));
+            return Ok((Leaf::identity(root), row));
         }
         let mut table = Arc::clone(root);
         let mut own = row;
@@ -156,7 +156,7 @@ impl Exec<'_> {
             let children = self.schema.children(table.id);
             let admits = |child: &&Arc<Table>| {
                 let bound = child.partition.as_ref();
-                bound.is_some_and(|bound| bound.admits(&keys))
+                bound.is_some_and(|bound| bound.accepts(&keys))
             };
             let is_default = |child: &&Arc<Table>| child.partition == Some(Belonging::Default);
             let found = children.iter().find(admits);
@@ -171,7 +171,7 @@ impl Exec<'_> {
                 table: Arc::clone(child),
                 map: column_map(&table, child),
             };
-            own = leaf.own_row(own);
+            own = leaf.to_leaf_row(own);
             table = Arc::clone(child);
         }
         let leaf = Leaf {
@@ -187,33 +187,37 @@ impl Exec<'_> {
         };
         let mut keys = Vec::with_capacity(partitioning.keys.len());
         for key in &partitioning.keys {
-            keys.push(self.of_row(&key.expr, row, NOWHERE)?);
+            keys.push(self.eval_on_row(&key.expr, row, EMPTY_SCOPE)?);
         }
         Ok(keys)
     }
 
     /// Whether a row may be stored in a partition, by the bounds of it and its ancestors.
-    pub(super) fn belongs(&mut self, table: &Table, row: &Row) -> Result<bool, Stop> {
+    pub(super) fn satisfies_partition(&mut self, table: &Table, row: &Row) -> Result<bool, Stop> {
         let (Some(bound), Some(parent)) = (&table.partition, table.parents.first()) else {
             return Ok(true);
         };
         let parent = self.table(*parent);
-        let row = ancestors_row(column_map(&parent, table).as_deref(), row);
+        let row = to_ancestor_row(column_map(&parent, table).as_deref(), row);
         let keys = self.partition_keys(&parent, &row)?;
         let admitted = match bound {
             Belonging::Default => {
                 let children = self.schema.children(parent.id);
                 let mut others = children.iter().filter(|c| c.id != table.id);
-                !others.any(|c| c.partition.as_ref().is_some_and(|b| b.admits(&keys)))
+                !others.any(|c| c.partition.as_ref().is_some_and(|b| b.accepts(&keys)))
             }
-            bound => bound.admits(&keys),
+            bound => bound.accepts(&keys),
         };
-        Ok(admitted && self.belongs(&parent, &row)?)
+        Ok(admitted && self.satisfies_partition(&parent, &row)?)
     }
 
     /// 23514 for a row that does not belong where it is to be stored.
-    pub(super) fn refuse_stranger(&mut self, table: &Table, row: &Row) -> Result<(), Stop> {
-        if self.belongs(table, row)? {
+    pub(super) fn check_partition_constraint(
+        &mut self,
+        table: &Table,
+        row: &Row,
+    ) -> Result<(), Stop> {
+        if self.satisfies_partition(table, row)? {
             return Ok(());
         }
         Err(DbError::postgres(

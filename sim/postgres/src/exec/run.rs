@@ -2,7 +2,7 @@
 
 use rowlock_model::{Row, Value};
 
-use super::bound::Around;
+use super::bound::OuterScope;
 use super::{Exec, Flow, Stop};
 use crate::Entry;
 use crate::utility::control::lock_mode;
@@ -12,7 +12,7 @@ use rowlock_sql_postgres::plan::{Plan, PlanKind};
 
 /// What a statement did.
 #[derive(Debug, Default)]
-pub(crate) struct Done {
+pub(crate) struct ExecResult {
     /// The rows that it returns.
     pub(crate) rows: Vec<Row>,
     /// How many rows it affected.
@@ -22,14 +22,14 @@ pub(crate) struct Done {
 impl Exec<'_> {
     /// Runs a plan. Table locks come first: what their holders commit meanwhile is seen in READ
     /// COMMITTED, where the snapshot is taken after them.
-    pub(crate) fn run_plan(&mut self, plan: &Plan, params: &[Value]) -> Result<Done, Stop> {
+    pub(crate) fn run_plan(&mut self, plan: &Plan, params: &[Value]) -> Result<ExecResult, Stop> {
         if !self.info.views.is_empty() {
             self.lock_views();
         }
         for lock in &plan.locks {
             self.lock_relation(lock.table.id, lock_mode(lock.mode))?;
         }
-        for lock in plan.locks.iter().filter(|lock| lock.indexes) {
+        for lock in plan.locks.iter().filter(|lock| lock.locks_indexes) {
             self.lock_indexes(lock.table.id, lock_mode(lock.mode));
         }
         if let PlanKind::Ddl(ddl) = &plan.kind {
@@ -38,17 +38,17 @@ impl Exec<'_> {
             }
         }
         self.take_snapshot();
-        let around = Around {
+        let outer_ctx = OuterScope {
             params,
             outer: None,
         };
         let done = match &plan.kind {
-            PlanKind::Query(query) => self.top_query(query, around)?,
-            PlanKind::Write(write) => self.top_write(write, around)?,
+            PlanKind::Query(query) => self.top_query(query, outer_ctx)?,
+            PlanKind::Write(write) => self.top_write(write, outer_ctx)?,
             PlanKind::Ddl(ddl) => self.ddl(ddl)?,
             PlanKind::Do(routine) => {
                 self.run_do(routine)?;
-                Done::default()
+                ExecResult::default()
             }
         };
         self.fire_events()?;
@@ -66,7 +66,7 @@ impl Exec<'_> {
             Some(Entry::Snapshot(recorded)) => self.snapshot = recorded,
             Some(other) => panic!("the journal has {other:?} where the statement begins"),
             None => {
-                if !self.keeps_snapshot() {
+                if !self.uses_transaction_snapshot() {
                     self.snapshot = self.store.take_snapshot(self.session);
                 }
                 self.run.record(Entry::Snapshot(self.snapshot));
@@ -74,26 +74,26 @@ impl Exec<'_> {
         }
     }
 
-    fn top_query(&mut self, query: &Query, around: Around<'_>) -> Result<Done, Stop> {
+    fn top_query(&mut self, query: &Query, outer_ctx: OuterScope<'_>) -> Result<ExecResult, Stop> {
         let mut rows = Vec::new();
-        self.query(query, around, &mut |_, row| {
+        self.query(query, outer_ctx, &mut |_, row| {
             rows.push(row);
-            Ok(Flow::More)
+            Ok(Flow::Continue)
         })?;
-        self.finish_ctes(&query.with, around)?;
-        Ok(Done {
+        self.finish_ctes(&query.with, outer_ctx)?;
+        Ok(ExecResult {
             affected: rows.len() as u64,
             rows,
         })
     }
 
-    fn top_write(&mut self, write: &Write, around: Around<'_>) -> Result<Done, Stop> {
+    fn top_write(&mut self, write: &Write, outer_ctx: OuterScope<'_>) -> Result<ExecResult, Stop> {
         let mut rows = Vec::new();
-        let affected = self.write(write, around, &mut |_, row| {
+        let affected = self.write(write, outer_ctx, &mut |_, row| {
             rows.push(row);
-            Ok(Flow::More)
+            Ok(Flow::Continue)
         })?;
-        self.finish_ctes(Self::write_with(write), around)?;
-        Ok(Done { rows, affected })
+        self.finish_ctes(Self::write_ctes(write), outer_ctx)?;
+        Ok(ExecResult { rows, affected })
     }
 }

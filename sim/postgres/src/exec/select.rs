@@ -9,43 +9,43 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::{Row, Value};
 
-use super::bound::{Around, Bound};
-use super::order::Group;
+use super::bound::{BoundRow, OuterScope};
+use super::order::GroupKey;
 use super::{Exec, Flow, Stop};
 use crate::{LockOutcome, RowLock, WaitPolicy, errors};
-use rowlock_sql_postgres::plan::cost::Wanted;
+use rowlock_sql_postgres::plan::cost::ScanRequirements;
 use rowlock_sql_postgres::plan::expr::{self, Scope};
 use rowlock_sql_postgres::plan::query::{
-    Body, Distinct, OnBusy, Query, RangeKind, RowLock as LockClause, Select, SetOp, SortKey,
-    Source, Strength,
+    Body, Distinct, LockStrength, LockWaitPolicy, Query, RangeKind, RowLock as LockClause, Select,
+    SetOp, SortKey, Source,
 };
 
 /// What takes the rows of a query.
 pub(super) type RowSink<'s> = &'s mut dyn FnMut(&mut Exec<'_>, Row) -> Result<Flow, Stop>;
 
 /// Rows that a sort of groups reads before it looks for the end of a group.
-const LEAST_SORTED: u64 = 32;
+const MIN_SORT_GROUP_SIZE: u64 = 32;
 
 /// Counts off `OFFSET` and `LIMIT`.
-struct Window {
+struct LimitState {
     skip: u64,
-    left: Option<u64>,
+    remaining: Option<u64>,
     /// The part of the rows that the planner takes to be wanted; 0: all.
-    part: f64,
+    tuple_fraction: f64,
     /// Whoever takes the rows wants no more.
-    refused: bool,
+    sink_stopped: bool,
 }
 
 /// A row on its way through a sort.
-struct Sorting {
+struct SortRow {
     /// The targets; those that are computed only after the sort are NULL yet.
     row: Vec<Value>,
     /// What it was made of, kept for row locks and late targets.
-    bound: Vec<Bound>,
+    bound: Vec<BoundRow>,
 }
 
 /// What became of a row that was to be locked.
-enum Locked {
+enum LockRowsResult {
     /// It goes on.
     Keep,
     /// It goes on, with some of its rows replaced: what was computed from them is to be made again.
@@ -59,25 +59,25 @@ impl Exec<'_> {
     pub(super) fn query(
         &mut self,
         query: &Query,
-        around: Around<'_>,
+        around: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
         self.open_ctes(&query.with, around);
-        let part = std::mem::take(&mut self.part);
-        let mut window = self.window(query, around)?;
-        window.part = part;
-        if window.left == Some(0) {
-            return Ok(Flow::More);
+        let part = std::mem::take(&mut self.tuple_fraction);
+        let mut limit_state = self.eval_limit(query, around)?;
+        limit_state.tuple_fraction = part;
+        if limit_state.remaining == Some(0) {
+            return Ok(Flow::Continue);
         }
         let visible = query.columns.len();
         match &query.body {
-            Body::Select(select) => self.select(query, select, around, &mut window, sink)?,
+            Body::Select(select) => self.select(query, select, around, &mut limit_state, sink)?,
             Body::Values(rows) if query.sort.is_empty() => {
-                let mut flow = Flow::More;
+                let mut flow = Flow::Continue;
                 for exprs in rows {
                     let row = self.project(exprs, &[], around)?;
-                    flow = pass(self, &mut window, trim(row, visible), sink)?;
-                    if flow == Flow::Enough {
+                    flow = emit_row(self, &mut limit_state, trim(row, visible), sink)?;
+                    if flow == Flow::Done {
                         break;
                     }
                 }
@@ -88,7 +88,7 @@ impl Exec<'_> {
                 for exprs in rows {
                     all.push(self.project(exprs, &[], around)?);
                 }
-                self.sorted(all, query, &mut window, sink)?
+                self.sort_and_emit(all, query, &mut limit_state, sink)?
             }
             Body::Set {
                 op: SetOp::Union,
@@ -96,15 +96,17 @@ impl Exec<'_> {
                 left,
                 right,
             } if query.sort.is_empty() => {
-                let mut flow =
-                    self.query(left, Around::inside(&around.scope()), &mut |exec, row| {
-                        pass(exec, &mut window, row.to_vec(), sink)
-                    })?;
-                if flow == Flow::More {
-                    flow =
-                        self.query(right, Around::inside(&around.scope()), &mut |exec, row| {
-                            pass(exec, &mut window, row.to_vec(), sink)
-                        })?;
+                let mut flow = self.query(
+                    left,
+                    OuterScope::nested_in(&around.scope()),
+                    &mut |exec, row| emit_row(exec, &mut limit_state, row.to_vec(), sink),
+                )?;
+                if flow == Flow::Continue {
+                    flow = self.query(
+                        right,
+                        OuterScope::nested_in(&around.scope()),
+                        &mut |exec, row| emit_row(exec, &mut limit_state, row.to_vec(), sink),
+                    )?;
                 }
                 flow
             }
@@ -115,28 +117,32 @@ impl Exec<'_> {
                 right,
             } => {
                 let rows = self.set_operation(*op, *all, left, right, around)?;
-                self.sorted(rows, query, &mut window, sink)?
+                self.sort_and_emit(rows, query, &mut limit_state, sink)?
             }
         };
         // The limit of this query does not end the one around it.
-        Ok(if window.refused {
-            Flow::Enough
+        Ok(if limit_state.sink_stopped {
+            Flow::Done
         } else {
-            Flow::More
+            Flow::Continue
         })
     }
 
     /// All rows of a query.
-    pub(super) fn all_rows(&mut self, query: &Query, around: Around<'_>) -> Result<Vec<Row>, Stop> {
+    pub(super) fn all_rows(
+        &mut self,
+        query: &Query,
+        around: OuterScope<'_>,
+    ) -> Result<Vec<Row>, Stop> {
         let mut rows = Vec::new();
         self.query(query, around, &mut |_, row| {
             rows.push(row);
-            Ok(Flow::More)
+            Ok(Flow::Continue)
         })?;
         Ok(rows)
     }
 
-    fn window(&mut self, query: &Query, around: Around<'_>) -> Result<Window, Stop> {
+    fn eval_limit(&mut self, query: &Query, around: OuterScope<'_>) -> Result<LimitState, Stop> {
         let mut count = |e: &Option<expr::Expr>, what: &str| -> Result<Option<u64>, Stop> {
             let Some(e) = e else { return Ok(None) };
             match self.evaluate(e, &[], around)? {
@@ -149,11 +155,11 @@ impl Exec<'_> {
         };
         let left = count(&query.limit, "LIMIT")?;
         let skip = count(&query.offset, "OFFSET")?.unwrap_or(0);
-        Ok(Window {
+        Ok(LimitState {
             skip,
-            left,
-            part: 0.0,
-            refused: false,
+            remaining: left,
+            tuple_fraction: 0.0,
+            sink_stopped: false,
         })
     }
 
@@ -161,8 +167,8 @@ impl Exec<'_> {
         &mut self,
         query: &Query,
         select: &Select,
-        around: Around<'_>,
-        window: &mut Window,
+        around: OuterScope<'_>,
+        limit_state: &mut LimitState,
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
         if select.grouping.is_some()
@@ -171,96 +177,121 @@ impl Exec<'_> {
         {
             let rows = self.grouped_rows(select, around)?;
             let rows = self.distinct_rows(rows, select, query, around)?;
-            return self.sorted(rows, query, window, sink);
+            return self.sort_and_emit(rows, query, limit_state, sink);
         }
         if !self.store.is_traced() {
-            return self.ungrouped(query, select, around, window, sink);
+            return self.select_ungrouped(query, select, around, limit_state, sink);
         }
-        self.traced(&select.source, Some((query, select)), around, &mut |exec| {
-            exec.ungrouped(query, select, around, window, sink)
+        self.run_traced(&select.source, Some((query, select)), around, &mut |exec| {
+            exec.select_ungrouped(query, select, around, limit_state, sink)
         })
     }
 
     /// A query block without groups: its rows, sorted and locked.
-    fn ungrouped(
+    fn select_ungrouped(
         &mut self,
         query: &Query,
         select: &Select,
-        around: Around<'_>,
-        window: &mut Window,
+        around: OuterScope<'_>,
+        limit_state: &mut LimitState,
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
-        let wanted = Wanted {
-            limit: window.left.map(|n| n as f64),
-            offset: window.skip as f64,
-            part: window.part,
-            locks: !query.locks.is_empty(),
+        let wanted = ScanRequirements {
+            limit: limit_state.remaining.map(|n| n as f64),
+            offset: limit_state.skip as f64,
+            tuple_fraction: limit_state.tuple_fraction,
+            locks_rows: !query.locks.is_empty(),
         };
-        let chosen = self
+        let best_path = self
             .store
-            .way_chosen(&select.source, &wanted, query.sort.len());
-        let given = chosen.map_or(0, |chosen| chosen.sorted);
-        if given == query.sort.len() && !query.with_ties {
-            return self.source_by(&select.source, around, None, chosen, &mut |exec, bound| {
-                exec.locked_row(query, select, around, bound, None, window, sink)
-            });
+            .choose_access_path(&select.source, &wanted, query.sort.len());
+        let presorted_keys = best_path.map_or(0, |best_path| best_path.sorted_keys);
+        if presorted_keys == query.sort.len() && !query.with_ties {
+            return self.source_with_path(
+                &select.source,
+                around,
+                None,
+                best_path,
+                &mut |exec, bound| {
+                    exec.lock_and_emit_row(query, select, around, bound, None, limit_state, sink)
+                },
+            );
         }
-        let late = late_targets(select, &query.sort);
+        let late = postponed_targets(select, &query.sort);
         let keep = !query.locks.is_empty() || late.contains(&true) || self.store.is_traced();
         let order = self.order(&query.sort);
-        let least = match (query.locks.is_empty(), window.left) {
-            (true, Some(left)) => window.skip.saturating_add(left).min(LEAST_SORTED),
-            _ => LEAST_SORTED,
+        let min_group_size = match (query.locks.is_empty(), limit_state.remaining) {
+            (true, Some(left)) => limit_state
+                .skip
+                .saturating_add(left)
+                .min(MIN_SORT_GROUP_SIZE),
+            _ => MIN_SORT_GROUP_SIZE,
         };
-        let mut all: Vec<Sorting> = Vec::new();
+        let mut all: Vec<SortRow> = Vec::new();
         // Rows that come in groups are sorted group by group: those that are equal in the keys given.
-        let flow = self.source_by(&select.source, around, None, chosen, &mut |exec, bound| {
-            let row = exec.project_if(&select.targets, bound, around, |i| !late[i])?;
-            let mut flow = Flow::More;
-            if given > 0
-                && !query.with_ties
-                && all.len() as u64 >= least
-                && let Some(last) = all.last()
-                && order.compare_first(given, &last.row, &row).is_ne()
-            {
-                let group = std::mem::take(&mut all);
-                flow = exec.sorted_rows(query, select, around, group, &late, window, sink)?;
-            }
-            let bound = if keep { bound.to_vec() } else { Vec::new() };
-            all.push(Sorting { row, bound });
-            Ok(flow)
-        })?;
+        let flow = self.source_with_path(
+            &select.source,
+            around,
+            None,
+            best_path,
+            &mut |exec, bound| {
+                let row = exec.project_if(&select.targets, bound, around, |i| !late[i])?;
+                let mut flow = Flow::Continue;
+                if presorted_keys > 0
+                    && !query.with_ties
+                    && all.len() as u64 >= min_group_size
+                    && let Some(last) = all.last()
+                    && order.compare_first(presorted_keys, &last.row, &row).is_ne()
+                {
+                    let group = std::mem::take(&mut all);
+                    flow = exec.sort_and_lock_rows(
+                        query,
+                        select,
+                        around,
+                        group,
+                        &late,
+                        limit_state,
+                        sink,
+                    )?;
+                }
+                let bound = if keep { bound.to_vec() } else { Vec::new() };
+                all.push(SortRow { row, bound });
+                Ok(flow)
+            },
+        )?;
         match flow {
-            Flow::Enough => Ok(flow),
-            Flow::More => self.sorted_rows(query, select, around, all, &late, window, sink),
+            Flow::Done => Ok(flow),
+            Flow::Continue => {
+                self.sort_and_lock_rows(query, select, around, all, &late, limit_state, sink)
+            }
         }
     }
 
     /// Sorts rows, and passes them on one by one.
     #[allow(clippy::too_many_arguments)]
-    fn sorted_rows(
+    fn sort_and_lock_rows(
         &mut self,
         query: &Query,
         select: &Select,
-        around: Around<'_>,
-        mut all: Vec<Sorting>,
+        around: OuterScope<'_>,
+        mut all: Vec<SortRow>,
         late: &[bool],
-        window: &mut Window,
+        limit_state: &mut LimitState,
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
         let order = self.order(&query.sort);
         all.sort_by(|a, b| order.compare(&a.row, &b.row));
         let mut last: Option<Vec<Value>> = None;
-        for Sorting { mut row, mut bound } in all {
-            if window.left == Some(0) {
+        for SortRow { mut row, mut bound } in all {
+            if limit_state.remaining == Some(0) {
                 // WITH TIES: rows equal to the last one still pass.
                 let tie = last
                     .as_ref()
                     .is_some_and(|l| order.compare(l, &row) == Ordering::Equal);
                 if !tie {
-                    return Ok(Flow::Enough);
+                    return Ok(Flow::Done);
                 }
-                window.left = Some(1);
+                limit_state.remaining = Some(1);
             }
             for (i, late) in late.iter().enumerate() {
                 if *late {
@@ -270,25 +301,32 @@ impl Exec<'_> {
             if query.with_ties {
                 last = Some(row.clone());
             }
-            let flow =
-                self.locked_row(query, select, around, &mut bound, Some(row), window, sink)?;
-            if flow == Flow::Enough && !(query.with_ties && window.left == Some(0)) {
+            let flow = self.lock_and_emit_row(
+                query,
+                select,
+                around,
+                &mut bound,
+                Some(row),
+                limit_state,
+                sink,
+            )?;
+            if flow == Flow::Done && !(query.with_ties && limit_state.remaining == Some(0)) {
                 return Ok(flow);
             }
         }
-        Ok(Flow::More)
+        Ok(Flow::Continue)
     }
 
     /// The last part of the pipeline for one row: projection (unless `row` is there), locks, limit.
     #[allow(clippy::too_many_arguments)]
-    fn locked_row(
+    fn lock_and_emit_row(
         &mut self,
         query: &Query,
         select: &Select,
-        around: Around<'_>,
-        bound: &mut [Bound],
+        around: OuterScope<'_>,
+        bound: &mut [BoundRow],
         row: Option<Vec<Value>>,
-        window: &mut Window,
+        limit_state: &mut LimitState,
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
         // Whether columns are copied before or after their rows are locked is nothing that anybody can see;
@@ -303,20 +341,22 @@ impl Exec<'_> {
         self.trace_reached(&select.source, bound);
         if !query.locks.is_empty() {
             match self.lock_rows(&query.locks, &select.source, bound)? {
-                Locked::Keep if later => row = self.project(&select.targets, bound, around)?,
-                Locked::Keep => {}
-                Locked::Drop => return Ok(Flow::More),
-                Locked::Replaced => match self.recheck(select, bound, around)? {
+                LockRowsResult::Keep if later => {
+                    row = self.project(&select.targets, bound, around)?
+                }
+                LockRowsResult::Keep => {}
+                LockRowsResult::Drop => return Ok(Flow::Continue),
+                LockRowsResult::Replaced => match self.recheck(select, bound, around)? {
                     Some(again) => {
                         self.trace_replaced(query, select, bound);
                         row = again;
                     }
-                    None => return Ok(Flow::More),
+                    None => return Ok(Flow::Continue),
                 },
             }
         }
         self.trace_reads(&select.source, bound);
-        pass(self, window, trim(row, query.columns.len()), sink)
+        emit_row(self, limit_state, trim(row, query.columns.len()), sink)
     }
 
     /// Takes the row locks of a `FOR` clause on one joined row.
@@ -324,18 +364,18 @@ impl Exec<'_> {
         &mut self,
         locks: &[LockClause],
         source: &Source,
-        bound: &mut [Bound],
-    ) -> Result<Locked, Stop> {
+        bound: &mut [BoundRow],
+    ) -> Result<LockRowsResult, Stop> {
         let mut replaced = false;
         for lock in locks {
             // An outer join left this table out: nothing to lock.
             let Some(version) = bound[lock.entry].version else {
                 continue;
             };
-            let policy = match lock.busy {
-                OnBusy::Wait => WaitPolicy::Block,
-                OnBusy::Skip => WaitPolicy::Skip,
-                OnBusy::Fail => WaitPolicy::Error,
+            let policy = match lock.wait_policy {
+                LockWaitPolicy::Wait => WaitPolicy::Block,
+                LockWaitPolicy::Skip => WaitPolicy::Skip,
+                LockWaitPolicy::Fail => WaitPolicy::Error,
             };
             let outcome = self.lock_row(version, strength(lock.strength), policy)?;
             self.trace_lock(source, lock, version, &outcome);
@@ -343,14 +383,16 @@ impl Exec<'_> {
                 LockOutcome::Locked => {}
                 LockOutcome::LockedNewer(newer) => {
                     replaced = true;
-                    bound[lock.entry] = self.bind_at(&source.range[lock.entry], newer);
+                    bound[lock.entry] = self.bind_for_entry(&source.range[lock.entry], newer);
                 }
                 LockOutcome::Updated => return Err(errors::concurrent_update().into()),
-                LockOutcome::Deleted if self.keeps_snapshot() => {
+                LockOutcome::Deleted if self.uses_transaction_snapshot() => {
                     return Err(errors::concurrent_update().into());
                 }
-                LockOutcome::Deleted | LockOutcome::SelfModified(_) => return Ok(Locked::Drop),
-                LockOutcome::Invisible => return Ok(Locked::Drop),
+                LockOutcome::Deleted | LockOutcome::SelfModified(_) => {
+                    return Ok(LockRowsResult::Drop);
+                }
+                LockOutcome::Invisible => return Ok(LockRowsResult::Drop),
                 LockOutcome::WouldBlock if policy == WaitPolicy::Error => {
                     let entry = &source.range[lock.entry];
                     let RangeKind::Table(table) = &entry.kind else {
@@ -359,13 +401,13 @@ impl Exec<'_> {
                     let table = self.leaf_of(table, entry, version).table;
                     return Err(errors::row_lock_not_available(&table.name).into());
                 }
-                LockOutcome::WouldBlock => return Ok(Locked::Drop),
+                LockOutcome::WouldBlock => return Ok(LockRowsResult::Drop),
             }
         }
         Ok(if replaced {
-            Locked::Replaced
+            LockRowsResult::Replaced
         } else {
-            Locked::Keep
+            LockRowsResult::Keep
         })
     }
 
@@ -374,14 +416,14 @@ impl Exec<'_> {
     fn recheck(
         &mut self,
         select: &Select,
-        bound: &[Bound],
-        around: Around<'_>,
+        bound: &[BoundRow],
+        around: OuterScope<'_>,
     ) -> Result<Option<Vec<Value>>, Stop> {
         let mut row = None;
         let fixed = bound.to_vec();
         self.source(&select.source, around, Some(&fixed), &mut |exec, bound| {
             row = Some(exec.project(&select.targets, bound, around)?);
-            Ok(Flow::Enough)
+            Ok(Flow::Done)
         })?;
         Ok(row)
     }
@@ -390,8 +432,8 @@ impl Exec<'_> {
     pub(super) fn project(
         &mut self,
         exprs: &[expr::Expr],
-        bound: &[Bound],
-        around: Around<'_>,
+        bound: &[BoundRow],
+        around: OuterScope<'_>,
     ) -> Result<Vec<Value>, Stop> {
         self.project_if(exprs, bound, around, |_| true)
     }
@@ -399,12 +441,12 @@ impl Exec<'_> {
     fn project_if(
         &mut self,
         exprs: &[expr::Expr],
-        bound: &[Bound],
-        around: Around<'_>,
+        bound: &[BoundRow],
+        around: OuterScope<'_>,
         wanted: impl Fn(usize) -> bool,
     ) -> Result<Vec<Value>, Stop> {
         self.bind_addresses(bound);
-        around.with(bound, |scope: &Scope<'_>| {
+        around.with_scope(bound, |scope: &Scope<'_>| {
             let mut row = Vec::with_capacity(exprs.len());
             for (i, e) in exprs.iter().enumerate() {
                 row.push(if wanted(i) {
@@ -421,24 +463,24 @@ impl Exec<'_> {
     pub(super) fn evaluate(
         &mut self,
         e: &expr::Expr,
-        bound: &[Bound],
-        around: Around<'_>,
+        bound: &[BoundRow],
+        around: OuterScope<'_>,
     ) -> Result<Value, Stop> {
         self.bind_addresses(bound);
-        if let Some(value) = around.given(e, bound) {
+        if let Some(value) = around.borrow_value(e, bound) {
             return Ok(value.clone());
         }
-        around.with(bound, |scope: &Scope<'_>| {
+        around.with_scope(bound, |scope: &Scope<'_>| {
             Ok(expr::eval(e, scope, self)?.into_owned())
         })
     }
 
     /// Sorts complete rows and gives them to the sink.
-    fn sorted(
+    fn sort_and_emit(
         &mut self,
         mut rows: Vec<Vec<Value>>,
         query: &Query,
-        window: &mut Window,
+        limit_state: &mut LimitState,
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
         let order = self.order(&query.sort);
@@ -447,25 +489,25 @@ impl Exec<'_> {
         }
         let mut last: Option<Vec<Value>> = None;
         for row in rows {
-            if window.left == Some(0) {
+            if limit_state.remaining == Some(0) {
                 let tie = query.with_ties
                     && last
                         .as_ref()
                         .is_some_and(|l| order.compare(l, &row) == Ordering::Equal);
                 if !tie {
-                    return Ok(Flow::Enough);
+                    return Ok(Flow::Done);
                 }
-                window.left = Some(1);
+                limit_state.remaining = Some(1);
             }
             if query.with_ties {
                 last = Some(row.clone());
             }
-            let flow = pass(self, window, trim(row, query.columns.len()), sink)?;
-            if flow == Flow::Enough && !(query.with_ties && window.left == Some(0)) {
+            let flow = emit_row(self, limit_state, trim(row, query.columns.len()), sink)?;
+            if flow == Flow::Done && !(query.with_ties && limit_state.remaining == Some(0)) {
                 return Ok(flow);
             }
         }
-        Ok(Flow::More)
+        Ok(Flow::Continue)
     }
 
     fn set_operation(
@@ -474,25 +516,25 @@ impl Exec<'_> {
         all: bool,
         left: &Query,
         right: &Query,
-        around: Around<'_>,
+        around: OuterScope<'_>,
     ) -> Result<Vec<Vec<Value>>, Stop> {
-        let left = self.arm(left, around)?;
-        let right = self.arm(right, around)?;
+        let left = self.set_operand_rows(left, around)?;
+        let right = self.set_operand_rows(right, around)?;
         Ok(match op {
             SetOp::Union => {
                 let mut rows = left;
                 rows.extend(right);
-                if all { rows } else { without_repeats(rows) }
+                if all { rows } else { deduplicate(rows) }
             }
             SetOp::Intersect | SetOp::Except => {
-                let mut count: BTreeMap<Group, usize> = BTreeMap::new();
+                let mut count: BTreeMap<GroupKey, usize> = BTreeMap::new();
                 for row in &right {
-                    *count.entry(Group(row.clone())).or_default() += 1;
+                    *count.entry(GroupKey(row.clone())).or_default() += 1;
                 }
                 let keep_matches = op == SetOp::Intersect;
                 let mut rows = Vec::new();
                 for row in left {
-                    let left_in_right = count.get_mut(&Group(row.clone()));
+                    let left_in_right = count.get_mut(&GroupKey(row.clone()));
                     let matched = match left_in_right {
                         Some(n) if *n > 0 => {
                             if all {
@@ -506,14 +548,18 @@ impl Exec<'_> {
                         rows.push(row);
                     }
                 }
-                if all { rows } else { without_repeats(rows) }
+                if all { rows } else { deduplicate(rows) }
             }
         })
     }
 
-    fn arm(&mut self, query: &Query, around: Around<'_>) -> Result<Vec<Vec<Value>>, Stop> {
+    fn set_operand_rows(
+        &mut self,
+        query: &Query,
+        around: OuterScope<'_>,
+    ) -> Result<Vec<Vec<Value>>, Stop> {
         Ok(self
-            .all_rows(query, Around::inside(&around.scope()))?
+            .all_rows(query, OuterScope::nested_in(&around.scope()))?
             .into_iter()
             .map(|row| row.to_vec())
             .collect())
@@ -524,7 +570,7 @@ impl Exec<'_> {
         rows: Vec<Vec<Value>>,
         select: &Select,
         query: &Query,
-        _around: Around<'_>,
+        _around: OuterScope<'_>,
     ) -> Result<Vec<Vec<Value>>, Stop> {
         Ok(match &select.distinct {
             Distinct::No => rows,
@@ -532,7 +578,7 @@ impl Exec<'_> {
                 let visible = query.columns.len();
                 let mut seen = BTreeSet::new();
                 rows.into_iter()
-                    .filter(|row| seen.insert(Group(row[..visible].to_vec())))
+                    .filter(|row| seen.insert(GroupKey(row[..visible].to_vec())))
                     .collect()
             }
             Distinct::On(keys) => {
@@ -542,7 +588,7 @@ impl Exec<'_> {
                 let mut seen = BTreeSet::new();
                 rows.retain(|row| {
                     let key: Vec<Value> = keys.iter().map(|k| row[*k].clone()).collect();
-                    seen.insert(Group(key))
+                    seen.insert(GroupKey(key))
                 });
                 rows
             }
@@ -551,27 +597,27 @@ impl Exec<'_> {
 }
 
 /// Counts a row off against offset and limit, and gives it on.
-fn pass(
+fn emit_row(
     exec: &mut Exec<'_>,
-    window: &mut Window,
+    limit_state: &mut LimitState,
     row: Vec<Value>,
     sink: RowSink<'_>,
 ) -> Result<Flow, Stop> {
-    if window.skip > 0 {
-        window.skip -= 1;
-        return Ok(Flow::More);
+    if limit_state.skip > 0 {
+        limit_state.skip -= 1;
+        return Ok(Flow::Continue);
     }
-    if sink(exec, row.into())? == Flow::Enough {
-        window.refused = true;
-        return Ok(Flow::Enough);
+    if sink(exec, row.into())? == Flow::Done {
+        limit_state.sink_stopped = true;
+        return Ok(Flow::Done);
     }
-    if let Some(left) = &mut window.left {
+    if let Some(left) = &mut limit_state.remaining {
         *left -= 1;
         if *left == 0 {
-            return Ok(Flow::Enough);
+            return Ok(Flow::Done);
         }
     }
-    Ok(Flow::More)
+    Ok(Flow::Continue)
 }
 
 /// Without the targets that only `ORDER BY` or `DISTINCT ON` needed.
@@ -581,7 +627,7 @@ fn trim(mut row: Vec<Value>, visible: usize) -> Vec<Value> {
 }
 
 /// The targets that are computed after the sort: the volatile ones that are no sort key.
-fn late_targets(select: &Select, sort: &[SortKey]) -> Vec<bool> {
+fn postponed_targets(select: &Select, sort: &[SortKey]) -> Vec<bool> {
     select
         .targets
         .iter()
@@ -592,18 +638,18 @@ fn late_targets(select: &Select, sort: &[SortKey]) -> Vec<bool> {
         .collect()
 }
 
-fn without_repeats(rows: Vec<Vec<Value>>) -> Vec<Vec<Value>> {
+fn deduplicate(rows: Vec<Vec<Value>>) -> Vec<Vec<Value>> {
     let mut seen = BTreeSet::new();
     rows.into_iter()
-        .filter(|row| seen.insert(Group(row.clone())))
+        .filter(|row| seen.insert(GroupKey(row.clone())))
         .collect()
 }
 
-fn strength(strength: Strength) -> RowLock {
+fn strength(strength: LockStrength) -> RowLock {
     match strength {
-        Strength::KeyShare => RowLock::KeyShare,
-        Strength::Share => RowLock::Share,
-        Strength::NoKeyUpdate => RowLock::NoKeyUpdate,
-        Strength::Update => RowLock::Update,
+        LockStrength::KeyShare => RowLock::KeyShare,
+        LockStrength::Share => RowLock::Share,
+        LockStrength::NoKeyUpdate => RowLock::NoKeyUpdate,
+        LockStrength::Update => RowLock::Update,
     }
 }

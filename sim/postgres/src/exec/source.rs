@@ -14,12 +14,12 @@ use std::rc::Rc;
 
 use rowlock_model::{Row, Value};
 
-use super::access_path::Membership;
-use super::bound::{Around, Bound};
+use super::access_path::SemiJoinStrategy;
+use super::bound::{BoundRow, OuterScope};
 use super::{Exec, Flow, Stop};
 use crate::{VersionId, compare_values};
 use rowlock_sql_postgres::plan::catalog::Table;
-use rowlock_sql_postgres::plan::cost::{Chosen, Wanted};
+use rowlock_sql_postgres::plan::cost::{BestPath, ScanRequirements};
 use rowlock_sql_postgres::plan::expr::compare::compare;
 use rowlock_sql_postgres::plan::expr::{self, Compare, Expr, Host as _, Scope, SetFunction};
 use rowlock_sql_postgres::plan::query::{
@@ -28,24 +28,24 @@ use rowlock_sql_postgres::plan::query::{
 };
 
 /// What takes the rows of a source.
-pub(super) type Sink<'s> = &'s mut dyn FnMut(&mut Exec<'_>, &mut [Bound]) -> Result<Flow, Stop>;
+pub(super) type Sink<'s> = &'s mut dyn FnMut(&mut Exec<'_>, &mut [BoundRow]) -> Result<Flow, Stop>;
 
 /// A source with what stays the same while it runs.
 #[derive(Clone, Copy)]
-struct Input<'a> {
+struct ScanContext<'a> {
     source: &'a Source,
-    around: Around<'a>,
+    around: OuterScope<'a>,
     /// For a recheck: the row of each entry.
-    fixed: Option<&'a [Bound]>,
+    fixed: Option<&'a [BoundRow]>,
     /// Of a table that is read alone: the way to its rows.
-    chosen: Option<Chosen>,
+    best_path: Option<BestPath>,
 }
 
 /// Rows of inner entries that need computing only once.
-type Kept = Vec<Option<Rc<[Row]>>>;
+type MaterializedRows = Vec<Option<Rc<[Row]>>>;
 
 /// One stage of the nested loops.
-struct Stage<'a> {
+struct JoinLevel<'a> {
     node: &'a From,
     /// Conjuncts that can be checked once this stage is bound.
     checks: Vec<&'a Conjunct>,
@@ -57,14 +57,14 @@ impl Exec<'_> {
     pub(super) fn source(
         &mut self,
         source: &Source,
-        around: Around<'_>,
-        fixed: Option<&[Bound]>,
+        around: OuterScope<'_>,
+        fixed: Option<&[BoundRow]>,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
-        if !self.store.is_traced() || fixed.is_some() || self.unnoted {
+        if !self.store.is_traced() || fixed.is_some() || self.reads_recorded_elsewhere {
             return self.source_rows(source, around, fixed, sink);
         }
-        self.traced(source, None, around, &mut |exec| {
+        self.run_traced(source, None, around, &mut |exec| {
             exec.source_rows(source, around, None, &mut |exec, bound| {
                 exec.trace_reads(source, bound);
                 sink(exec, bound)
@@ -76,269 +76,316 @@ impl Exec<'_> {
     fn source_rows(
         &mut self,
         source: &Source,
-        around: Around<'_>,
-        fixed: Option<&[Bound]>,
+        around: OuterScope<'_>,
+        fixed: Option<&[BoundRow]>,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         if fixed.is_none()
-            && source.rerun.is_some()
+            && source.rescan.is_some()
             && let Some(flow) = self.rerun_rows(source, around, sink)?
         {
             return Ok(flow);
         }
-        let chosen = match fixed {
-            None => self.store.way_chosen(source, &Wanted::default(), 0),
+        let best_path = match fixed {
+            None => self
+                .store
+                .choose_access_path(source, &ScanRequirements::default(), 0),
             Some(_) => None,
         };
-        self.source_by(source, around, fixed, chosen, sink)
+        self.source_with_path(source, around, fixed, best_path, sink)
     }
 
     /// As [`source`](Self::source), by a way that was chosen.
-    pub(super) fn source_by(
+    pub(super) fn source_with_path(
         &mut self,
         source: &Source,
-        around: Around<'_>,
-        fixed: Option<&[Bound]>,
-        chosen: Option<Chosen>,
+        around: OuterScope<'_>,
+        fixed: Option<&[BoundRow]>,
+        best_path: Option<BestPath>,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
-        let input = Input {
+        let input = ScanContext {
             source,
             around,
             fixed,
-            chosen,
+            best_path,
         };
-        let bound: &mut [Bound] = match source.range.len() {
-            1 => &mut [Bound::default()],
-            entries => &mut vec![Bound::default(); entries],
+        let bound: &mut [BoundRow] = match source.range.len() {
+            1 => &mut [BoundRow::default()],
+            entries => &mut vec![BoundRow::default(); entries],
         };
         // Conditions without any row are checked before anything is read.
         for conjunct in &source.filter {
             if conjunct.uses == 0 && !conjunct.volatile && !self.holds(conjunct, bound, around)? {
-                return Ok(Flow::More);
+                return Ok(Flow::Continue);
             }
         }
         match &source.from {
             None => {
                 for conjunct in &source.filter {
                     if conjunct.volatile && !self.holds(conjunct, bound, around)? {
-                        return Ok(Flow::More);
+                        return Ok(Flow::Continue);
                     }
                 }
                 sink(self, bound)
             }
             // One table, the usual case, needs no order of stages.
-            Some(From::Entry(entry)) => self.entry(
+            Some(From::Entry(entry)) => self.scan_entry(
                 input,
                 *entry,
                 0,
                 // It is not the inner side of any join.
-                &mut Kept::new(),
+                &mut MaterializedRows::new(),
                 bound,
                 &mut |exec, bound| {
                     for conjunct in &source.filter {
                         if (conjunct.uses != 0 || conjunct.volatile)
                             && !exec.holds(conjunct, bound, around)?
                         {
-                            return Ok(Flow::More);
+                            return Ok(Flow::Continue);
                         }
                     }
                     sink(exec, bound)
                 },
             ),
             Some(from) => {
-                let stages = self.stages(source, from);
-                let mut kept: Kept = vec![None; source.range.len()];
-                self.stage(input, &stages, 0, &mut kept, bound, sink)
+                let levels = self.order_joins(source, from);
+                let mut materialized: MaterializedRows = vec![None; source.range.len()];
+                self.run_join_levels(input, &levels, 0, &mut materialized, bound, sink)
             }
         }
     }
 
-    fn stage(
+    fn run_join_levels(
         &mut self,
-        input: Input<'_>,
-        stages: &[Stage<'_>],
+        input: ScanContext<'_>,
+        levels: &[JoinLevel<'_>],
         have: u64,
-        kept: &mut Kept,
-        bound: &mut [Bound],
+        materialized: &mut MaterializedRows,
+        bound: &mut [BoundRow],
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
-        let Some((stage, rest)) = stages.split_first() else {
+        let Some((stage, rest)) = levels.split_first() else {
             return sink(self, bound);
         };
         let have_then = have | stage.node.entries();
         // The inner stages share `kept`, which the node below must not borrow meanwhile.
-        let mut inner: Kept = std::mem::take(kept);
-        let mut own: Kept = vec![None; input.source.range.len()];
+        let mut inner: MaterializedRows = std::mem::take(materialized);
+        let mut own: MaterializedRows = vec![None; input.source.range.len()];
         std::mem::swap(&mut own, &mut inner);
         let (own, inner) = (&mut own, &mut inner);
-        let result = self.node(input, stage.node, have, own, bound, &mut |exec, bound| {
-            for conjunct in &stage.checks {
-                if !exec.holds(conjunct, bound, input.around)? {
-                    return Ok(Flow::More);
+        let result =
+            self.scan_join_node(input, stage.node, have, own, bound, &mut |exec, bound| {
+                for conjunct in &stage.checks {
+                    if !exec.holds(conjunct, bound, input.around)? {
+                        return Ok(Flow::Continue);
+                    }
                 }
-            }
-            exec.stage(input, rest, have_then, inner, bound, sink)
-        });
-        *kept = std::mem::take(own);
+                exec.run_join_levels(input, rest, have_then, inner, bound, sink)
+            });
+        *materialized = std::mem::take(own);
         result
     }
 
     /// The rows of one part of the join tree. `have` is the set of entries bound before.
-    fn node(
+    fn scan_join_node(
         &mut self,
-        input: Input<'_>,
+        input: ScanContext<'_>,
         node: &From,
         have: u64,
-        kept: &mut Kept,
-        bound: &mut [Bound],
+        materialized: &mut MaterializedRows,
+        bound: &mut [BoundRow],
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         match node {
-            From::Entry(entry) => self.entry(input, *entry, have, kept, bound, sink),
+            From::Entry(entry) => self.scan_entry(input, *entry, have, materialized, bound, sink),
             From::Join {
                 kind: Join::Cross | Join::Inner,
                 left,
                 right,
                 on,
-            } => self.nest(input, left, right, on, have, kept, bound, sink),
+            } => self.inner_join(input, left, right, on, have, materialized, bound, sink),
             From::Join {
                 kind: Join::Left,
                 left,
                 right,
                 on,
-            } => self.outer(input, left, right, on, false, have, kept, bound, sink),
+            } => self.outer_join(
+                input,
+                left,
+                right,
+                on,
+                false,
+                have,
+                materialized,
+                bound,
+                sink,
+            ),
             From::Join {
                 kind: Join::Right,
                 left,
                 right,
                 on,
-            } => self.outer(input, right, left, on, false, have, kept, bound, sink),
+            } => self.outer_join(
+                input,
+                right,
+                left,
+                on,
+                false,
+                have,
+                materialized,
+                bound,
+                sink,
+            ),
             From::Join {
                 kind: Join::Full,
                 left,
                 right,
                 on,
-            } => self.outer(input, left, right, on, true, have, kept, bound, sink),
+            } => self.outer_join(
+                input,
+                left,
+                right,
+                on,
+                true,
+                have,
+                materialized,
+                bound,
+                sink,
+            ),
         }
     }
 
     /// An inner join.
     #[allow(clippy::too_many_arguments)]
-    fn nest(
+    fn inner_join(
         &mut self,
-        input: Input<'_>,
+        input: ScanContext<'_>,
         left: &From,
         right: &From,
         on: &[Conjunct],
         have: u64,
-        kept: &mut Kept,
-        bound: &mut [Bound],
+        materialized: &mut MaterializedRows,
+        bound: &mut [BoundRow],
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         let have_left = have | left.entries();
-        let mut inner: Kept = vec![None; kept.len()];
-        self.node(input, left, have, kept, bound, &mut |exec, bound| {
-            exec.node(
-                input,
-                right,
-                have_left,
-                &mut inner,
-                bound,
-                &mut |exec, bound| {
-                    if exec.all_hold(on, bound, input.around)? {
-                        sink(exec, bound)
-                    } else {
-                        Ok(Flow::More)
-                    }
-                },
-            )
-        })
+        let mut inner: MaterializedRows = vec![None; materialized.len()];
+        self.scan_join_node(
+            input,
+            left,
+            have,
+            materialized,
+            bound,
+            &mut |exec, bound| {
+                exec.scan_join_node(
+                    input,
+                    right,
+                    have_left,
+                    &mut inner,
+                    bound,
+                    &mut |exec, bound| {
+                        if exec.all_hold(on, bound, input.around)? {
+                            sink(exec, bound)
+                        } else {
+                            Ok(Flow::Continue)
+                        }
+                    },
+                )
+            },
+        )
     }
 
     /// A left join, and the left half of a full one.
     #[allow(clippy::too_many_arguments)]
-    fn outer(
+    fn outer_join(
         &mut self,
-        input: Input<'_>,
+        input: ScanContext<'_>,
         left: &From,
         right: &From,
         on: &[Conjunct],
         full: bool,
         have: u64,
-        kept: &mut Kept,
-        bound: &mut [Bound],
+        materialized: &mut MaterializedRows,
+        bound: &mut [BoundRow],
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         let have_left = have | left.entries();
-        let mut inner: Kept = vec![None; kept.len()];
+        let mut inner: MaterializedRows = vec![None; materialized.len()];
         // Which rows of the right side found a partner, in the order of its scan.
-        let mut partnered: Vec<bool> = Vec::new();
-        let flow = self.node(input, left, have, kept, bound, &mut |exec, bound| {
-            let mut matched = false;
-            let mut nth = 0;
-            let flow = exec.node(
-                input,
-                right,
-                have_left,
-                &mut inner,
-                bound,
-                &mut |exec, bound| {
-                    if full && partnered.len() <= nth {
-                        partnered.push(false);
-                    }
-                    nth += 1;
-                    if !exec.all_hold(on, bound, input.around)? {
-                        return Ok(Flow::More);
-                    }
-                    matched = true;
-                    if full {
-                        partnered[nth - 1] = true;
-                    }
-                    sink(exec, bound)
-                },
-            )?;
-            if flow == Flow::Enough || matched {
-                return Ok(flow);
-            }
-            clear(right, bound);
-            sink(exec, bound)
-        })?;
-        if flow == Flow::Enough || !full {
+        let mut right_matched: Vec<bool> = Vec::new();
+        let flow = self.scan_join_node(
+            input,
+            left,
+            have,
+            materialized,
+            bound,
+            &mut |exec, bound| {
+                let mut matched = false;
+                let mut nth = 0;
+                let flow = exec.scan_join_node(
+                    input,
+                    right,
+                    have_left,
+                    &mut inner,
+                    bound,
+                    &mut |exec, bound| {
+                        if full && right_matched.len() <= nth {
+                            right_matched.push(false);
+                        }
+                        nth += 1;
+                        if !exec.all_hold(on, bound, input.around)? {
+                            return Ok(Flow::Continue);
+                        }
+                        matched = true;
+                        if full {
+                            right_matched[nth - 1] = true;
+                        }
+                        sink(exec, bound)
+                    },
+                )?;
+                if flow == Flow::Done || matched {
+                    return Ok(flow);
+                }
+                unbind_entries(right, bound);
+                sink(exec, bound)
+            },
+        )?;
+        if flow == Flow::Done || !full {
             return Ok(flow);
         }
-        clear(left, bound);
+        unbind_entries(left, bound);
         let mut nth = 0;
-        self.node(input, right, have, &mut inner, bound, &mut |exec, bound| {
+        self.scan_join_node(input, right, have, &mut inner, bound, &mut |exec, bound| {
             nth += 1;
-            if partnered.get(nth - 1).copied().unwrap_or(false) {
-                return Ok(Flow::More);
+            if right_matched.get(nth - 1).copied().unwrap_or(false) {
+                return Ok(Flow::Continue);
             }
             sink(exec, bound)
         })
     }
 
     /// The rows of one entry of the range table.
-    fn entry(
+    fn scan_entry(
         &mut self,
-        input: Input<'_>,
+        input: ScanContext<'_>,
         index: usize,
         have: u64,
-        kept: &mut Kept,
-        bound: &mut [Bound],
+        materialized: &mut MaterializedRows,
+        bound: &mut [BoundRow],
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         let entry = &input.source.range[index];
         let flow = if let Some(fixed) = input.fixed {
             if fixed[index].row.is_none() {
-                return Ok(Flow::More);
+                return Ok(Flow::Continue);
             }
             bound[index] = fixed[index].clone();
             sink(self, bound)?
         } else if let RangeKind::Table(table) = &entry.kind {
             self.trace_search(input.source, index, have, bound);
             if let Some(members) = &entry.members {
-                let mut flow = Flow::More;
+                let mut flow = Flow::Continue;
                 for member in members.iter().filter(|m| m.stored) {
                     let keys = usable_keys(&member.access, &member.paths, have)
                         .filter(|_| !member.table.is_known_small());
@@ -352,25 +399,28 @@ impl Exec<'_> {
                         index,
                         sink,
                     )?;
-                    if flow == Flow::Enough {
+                    if flow == Flow::Done {
                         break;
                     }
                 }
-                bound[index] = Bound::default();
+                bound[index] = BoundRow::default();
                 return Ok(flow);
             }
-            if let (Some(chosen), Some(ways)) = (input.chosen, &input.source.ways) {
-                let way = (&**ways, chosen.pathway);
-                let flow = self.way_rows(table, way, input.around, bound, index, sink)?;
-                bound[index] = Bound::default();
+            if let (Some(best_path), Some(ways)) = (input.best_path, &input.source.access_paths) {
+                let path = (&**ways, best_path.scan);
+                let flow = self.scan_with_path(table, path, input.around, bound, index, sink)?;
+                bound[index] = BoundRow::default();
                 return Ok(flow);
             }
             let keys =
                 usable_keys(&entry.access, &entry.paths, have).filter(|_| !table.is_known_small());
-            let looked_up = input.source.rerun.is_some()
-                && matches!(self.store.membership(input.source), Membership::LookedUp);
+            let looked_up = input.source.rescan.is_some()
+                && matches!(
+                    self.store.semi_join_strategy(input.source),
+                    SemiJoinStrategy::IndexLookup
+                );
             if ((keys.is_none() && !table.is_known_small()) || looked_up)
-                && let Some(versions) = self.small_list(input, index, table)?
+                && let Some(versions) = self.lookup_small_in_list(input, index, table)?
             {
                 self.visible_rows(versions.into_iter(), None, bound, index, sink)?
             } else {
@@ -378,24 +428,24 @@ impl Exec<'_> {
             }
         } else if have != 0 && !entry.lateral && !matches!(entry.kind, RangeKind::Cte(_)) {
             // The inner side of a join: computed once.
-            let rows = match &kept[index] {
+            let rows = match &materialized[index] {
                 Some(rows) => Rc::clone(rows),
                 None => {
                     let mut rows = Vec::new();
                     self.computed_rows(entry, input.around, &[], &mut |_, row| {
                         rows.push(row);
-                        Ok(Flow::More)
+                        Ok(Flow::Continue)
                     })?;
                     let rows: Rc<[Row]> = rows.into();
-                    kept[index] = Some(Rc::clone(&rows));
+                    materialized[index] = Some(Rc::clone(&rows));
                     rows
                 }
             };
-            let mut flow = Flow::More;
+            let mut flow = Flow::Continue;
             for row in rows.iter() {
-                bound[index] = Bound::computed(Row::clone(row));
+                bound[index] = BoundRow::computed(Row::clone(row));
                 flow = sink(self, bound)?;
-                if flow == Flow::Enough {
+                if flow == Flow::Done {
                     break;
                 }
             }
@@ -407,11 +457,11 @@ impl Exec<'_> {
                 Vec::new()
             };
             self.computed_rows(entry, input.around, &before, &mut |exec, row| {
-                bound[index] = Bound::computed(row);
+                bound[index] = BoundRow::computed(row);
                 sink(exec, bound)
             })?
         };
-        bound[index] = Bound::default();
+        bound[index] = BoundRow::default();
         Ok(flow)
     }
 
@@ -419,41 +469,41 @@ impl Exec<'_> {
     fn computed_rows(
         &mut self,
         entry: &RangeEntry,
-        around: Around<'_>,
-        before: &[Bound],
+        around: OuterScope<'_>,
+        before: &[BoundRow],
         sink: &mut dyn FnMut(&mut Exec<'_>, Row) -> Result<Flow, Stop>,
     ) -> Result<Flow, Stop> {
         match &entry.kind {
             RangeKind::Table(_) => unreachable!("stored tables are scanned elsewhere"),
             RangeKind::Virtual(view) => {
                 for row in self.view_rows(view)? {
-                    if sink(self, row)? == Flow::Enough {
-                        return Ok(Flow::Enough);
+                    if sink(self, row)? == Flow::Done {
+                        return Ok(Flow::Done);
                     }
                 }
-                Ok(Flow::More)
+                Ok(Flow::Continue)
             }
             RangeKind::Sequence(sequence) => {
                 let row = self.sequence_row(sequence)?;
                 sink(self, row)
             }
-            RangeKind::Subquery(query) => around.with(before, |scope| {
-                self.query(query, Around::inside(scope), sink)
+            RangeKind::Subquery(query) => around.with_scope(before, |scope| {
+                self.query(query, OuterScope::nested_in(scope), sink)
             }),
             RangeKind::Function {
                 function,
                 args,
                 ordinality,
             } => {
-                let rows = around.with(before, |scope| {
+                let rows = around.with_scope(before, |scope| {
                     self.function_rows(*function, args, *ordinality, scope)
                 })?;
                 for row in rows {
-                    if sink(self, row)? == Flow::Enough {
-                        return Ok(Flow::Enough);
+                    if sink(self, row)? == Flow::Done {
+                        return Ok(Flow::Done);
                     }
                 }
-                Ok(Flow::More)
+                Ok(Flow::Continue)
             }
             RangeKind::Routine {
                 routine,
@@ -461,15 +511,15 @@ impl Exec<'_> {
                 args,
                 ordinality,
             } => {
-                let rows = around.with(before, |scope| {
+                let rows = around.with_scope(before, |scope| {
                     self.routine_rows(routine, types, args, *ordinality, scope)
                 })?;
                 for row in rows {
-                    if sink(self, row)? == Flow::Enough {
-                        return Ok(Flow::Enough);
+                    if sink(self, row)? == Flow::Done {
+                        return Ok(Flow::Done);
                     }
                 }
-                Ok(Flow::More)
+                Ok(Flow::Continue)
             }
             RangeKind::Cte(id) => self.cte_rows(*id, around, sink),
         }
@@ -479,8 +529,8 @@ impl Exec<'_> {
     pub(super) fn all_hold(
         &mut self,
         conjuncts: &[Conjunct],
-        bound: &[Bound],
-        around: Around<'_>,
+        bound: &[BoundRow],
+        around: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         for conjunct in conjuncts {
             if !self.holds(conjunct, bound, around)? {
@@ -494,30 +544,30 @@ impl Exec<'_> {
     pub(super) fn holds(
         &mut self,
         conjunct: &Conjunct,
-        bound: &[Bound],
-        around: Around<'_>,
+        bound: &[BoundRow],
+        around: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         self.bind_addresses(bound);
         // Most conditions compare a column with a value.
         if let Expr::Compare { op, by, sides } = &conjunct.expr
-            && let Some(left) = around.given(&sides.0, bound)
-            && let Some(right) = around.given(&sides.1, bound)
+            && let Some(left) = around.borrow_value(&sides.0, bound)
+            && let Some(right) = around.borrow_value(&sides.1, bound)
         {
             return Ok(compare(*op, left, right, by) == Some(true));
         }
-        around.with(bound, |scope: &Scope<'_>| {
+        around.with_scope(bound, |scope: &Scope<'_>| {
             Ok(expr::test(&conjunct.expr, scope, self)? == Some(true))
         })
     }
 }
 
 /// Unbinds the entries below a node: an outer join leaves them out.
-fn clear(node: &From, bound: &mut [Bound]) {
+fn unbind_entries(node: &From, bound: &mut [BoundRow]) {
     match node {
-        From::Entry(entry) => bound[*entry] = Bound::default(),
+        From::Entry(entry) => bound[*entry] = BoundRow::default(),
         From::Join { left, right, .. } => {
-            clear(left, bound);
-            clear(right, bound);
+            unbind_entries(left, bound);
+            unbind_entries(right, bound);
         }
     }
 }
@@ -542,19 +592,20 @@ fn usable_keys<'a>(
 }
 
 /// The entries that `LATERAL` needs before a node.
-fn needs(source: &Source, node: &From) -> u64 {
+fn lateral_dependencies(source: &Source, node: &From) -> u64 {
     match node {
         From::Entry(index) if source.range[*index].lateral => (1u64 << index) - 1,
         From::Entry(_) => 0,
         From::Join { left, right, .. } => {
-            (needs(source, left) | needs(source, right)) & !node.entries()
+            (lateral_dependencies(source, left) | lateral_dependencies(source, right))
+                & !node.entries()
         }
     }
 }
 
 /// Up to how many rows a nested loop with index lookups beats a hash join, on tables that were never
 /// analysed.
-const FEW: usize = 5;
+const MAX_NESTED_LOOP_ROWS: usize = 5;
 
 fn flatten<'a>(node: &'a From, nodes: &mut Vec<&'a From>, pool: &mut Vec<&'a Conjunct>) {
     match node {
@@ -578,7 +629,7 @@ impl Exec<'_> {
     ///
     /// The order is the one written, except that a table which can be looked up through an index for
     /// each of a few rows comes after what yields those rows.
-    fn stages<'a>(&self, source: &'a Source, from: &'a From) -> Vec<Stage<'a>> {
+    fn order_joins<'a>(&self, source: &'a Source, from: &'a From) -> Vec<JoinLevel<'a>> {
         let mut nodes = Vec::new();
         let mut pool = Vec::new();
         flatten(from, &mut nodes, &mut pool);
@@ -587,12 +638,12 @@ impl Exec<'_> {
             .filter(|i| self.yields_few(&source.range[*i]))
             .fold(0u64, |set, i| set | 1 << i);
         let mut have = 0;
-        let mut stages: Vec<Stage<'a>> = Vec::with_capacity(nodes.len());
+        let mut levels: Vec<JoinLevel<'a>> = Vec::with_capacity(nodes.len());
         while !nodes.is_empty() {
-            let ready = |node: &&From| needs(source, node) & !have == 0;
+            let ready = |node: &&From| lateral_dependencies(source, node) & !have == 0;
             let next = nodes
                 .iter()
-                .position(|node| ready(node) && !is_looked_up(source, node, few & !have))
+                .position(|node| ready(node) && !is_index_probed(source, node, few & !have))
                 .or_else(|| nodes.iter().position(ready))
                 .unwrap_or(0);
             let node = nodes.remove(next);
@@ -607,9 +658,9 @@ impl Exec<'_> {
                 }
             });
             pool = rest;
-            stages.push(Stage { node, checks });
+            levels.push(JoinLevel { node, checks });
         }
-        stages
+        levels
     }
 
     /// Whether an entry yields a few rows at most, by what can be said without statistics.
@@ -620,13 +671,13 @@ impl Exec<'_> {
             RangeKind::Table(table) => match &entry.access {
                 Access::Index { index, keys } => {
                     let index = &table.indexes[*index];
-                    index.unique && is_whole(index.keys.len(), keys)
+                    index.unique && has_equality_on_all_keys(index.keys.len(), keys)
                 }
                 Access::Sequential => false,
             },
-            RangeKind::Subquery(query) => is_few(query),
+            RangeKind::Subquery(query) => returns_few_rows(query),
             RangeKind::Cte(id) => match self.info.ctes.get(id.0 as usize).map(|c| &c.body) {
-                Some(CteBody::Query(query)) => is_few(query),
+                Some(CteBody::Query(query)) => returns_few_rows(query),
                 _ => false,
             },
             RangeKind::Function { function, .. } => *function == SetFunction::Scalar,
@@ -636,9 +687,9 @@ impl Exec<'_> {
 
     /// `column IN (SELECT .. LIMIT n)` with a small n and an index on the column: the rows in the
     /// order of the index, each value looked up once. The sub-select runs before any row is read.
-    fn small_list(
+    fn lookup_small_in_list(
         &mut self,
-        input: Input<'_>,
+        input: ScanContext<'_>,
         entry: usize,
         table: &Table,
     ) -> Result<Option<Vec<VersionId>>, Stop> {
@@ -665,7 +716,7 @@ impl Exec<'_> {
             else {
                 continue;
             };
-            if *e as usize != entry || !plan.once || !is_few(&plan.query) {
+            if *e as usize != entry || !plan.uncorrelated || !returns_few_rows(&plan.query) {
                 continue;
             }
             let column = *column as usize;
@@ -677,7 +728,7 @@ impl Exec<'_> {
             });
             let Some(index) = index else { continue };
             let scope = input.around.scope();
-            let rows = self.rows(plan, &scope)?;
+            let rows = self.subquery_rows(plan, &scope)?;
             let mut values: Vec<Value> = rows
                 .iter()
                 .map(|row| row[0].clone())
@@ -690,7 +741,7 @@ impl Exec<'_> {
                 let found = self
                     .store
                     .index_lookup(index.id, std::slice::from_ref(&value), false);
-                self.note_lookup(index.id, &[value], &found)?;
+                self.record_index_lookup(index.id, &[value], &found)?;
                 versions.extend(found);
             }
             return Ok(Some(versions));
@@ -700,7 +751,7 @@ impl Exec<'_> {
 }
 
 /// Whether a table without other access is looked up for the rows of entries that yield few.
-fn is_looked_up(source: &Source, node: &From, few: u64) -> bool {
+fn is_index_probed(source: &Source, node: &From, few: u64) -> bool {
     let From::Entry(index) = node else {
         return false;
     };
@@ -717,16 +768,16 @@ fn is_looked_up(source: &Source, node: &From, few: u64) -> bool {
 }
 
 /// Whether every key of an index has an equality.
-pub(super) fn is_whole(keys: usize, conditions: &[KeyCondition]) -> bool {
+pub(super) fn has_equality_on_all_keys(keys: usize, conditions: &[KeyCondition]) -> bool {
     (0..keys).all(|i| conditions.iter().any(|c| c.key == i && c.op == KeyOp::Eq))
 }
 
 /// Whether a query yields a few rows at most by its text.
-fn is_few(query: &Query) -> bool {
+fn returns_few_rows(query: &Query) -> bool {
     if let Body::Values(rows) = &query.body
-        && rows.len() <= FEW
+        && rows.len() <= MAX_NESTED_LOOP_ROWS
     {
         return true;
     }
-    matches!(&query.limit, Some(Expr::Const(Value::Int(n))) if *n <= FEW as i64)
+    matches!(&query.limit, Some(Expr::Const(Value::Int(n))) if *n <= MAX_NESTED_LOOP_ROWS as i64)
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use rowlock_engine::uncommitted;
 use rowlock_model::{DbError, Row, Value};
 
-use super::bound::{Around, Bound};
-use super::partition::ancestors_row;
-use super::source::{Sink, is_whole};
+use super::bound::{BoundRow, OuterScope};
+use super::partition::to_ancestor_row;
+use super::source::{Sink, has_equality_on_all_keys};
 use super::{Exec, Flow, Stop};
-use crate::{Searched, VersionId, compare_values};
+use crate::{IndexSearch, VersionId, compare_values};
 use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, RelationId, Sequence, Table};
 use rowlock_sql_postgres::plan::expr::{Scope, SystemColumn};
 use rowlock_sql_postgres::plan::query::{KeyCondition, KeyOp};
@@ -17,18 +17,18 @@ use rowlock_sql_postgres::plan::types::Type;
 
 /// What an index gives for some conditions.
 #[derive(Default)]
-struct Found {
+struct IndexMatches {
     /// The versions.
     items: Vec<VersionId>,
     /// SERIALIZABLE: those of them that are to be noted when they are come to.
-    noted: Vec<VersionId>,
+    ssi_reads: Vec<VersionId>,
 }
 
 impl Exec<'_> {
     /// A stored row as a bound entry.
     #[inline]
-    pub(super) fn bind(&self, version: VersionId) -> Bound {
-        Bound::stored(Row::clone(self.store.row(version)), version)
+    pub(super) fn bind(&self, version: VersionId) -> BoundRow {
+        BoundRow::stored(Row::clone(self.store.row(version)), version)
     }
 
     /// Binds `entry` to every visible row of a table, all or those that index conditions leave; with
@@ -39,15 +39,15 @@ impl Exec<'_> {
         table: &Table,
         map: Option<&[usize]>,
         keys: Option<(usize, &[KeyCondition])>,
-        around: Around<'_>,
-        bound: &mut [Bound],
+        around: OuterScope<'_>,
+        bound: &mut [BoundRow],
         entry: usize,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         match keys {
             None => {
                 let items = self.store.scan(table.id);
-                self.note_scan(table.id, &items)?;
+                self.record_seq_scan(table.id, &items)?;
                 self.visible_rows(items.iter().copied(), map, bound, entry, sink)
             }
             Some((index, keys)) => {
@@ -62,7 +62,7 @@ impl Exec<'_> {
         &mut self,
         versions: impl Iterator<Item = VersionId>,
         map: Option<&[usize]>,
-        bound: &mut [Bound],
+        bound: &mut [BoundRow],
         entry: usize,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
@@ -72,49 +72,49 @@ impl Exec<'_> {
             }
             bound[entry] = match map {
                 None => self.bind(version),
-                Some(_) => Bound::stored(ancestors_row(map, self.store.row(version)), version),
+                Some(_) => BoundRow::stored(to_ancestor_row(map, self.store.row(version)), version),
             };
-            if sink(self, bound)? == Flow::Enough {
-                return Ok(Flow::Enough);
+            if sink(self, bound)? == Flow::Done {
+                return Ok(Flow::Done);
             }
         }
-        Ok(Flow::More)
+        Ok(Flow::Continue)
     }
 
     /// Binds `entry` to every visible one of the versions that an index gave. SERIALIZABLE: those that
     /// are to be noted are noted page by page, as they are come to.
     fn fetched_rows(
         &mut self,
-        found: &Found,
+        found: &IndexMatches,
         map: Option<&[usize]>,
-        bound: &mut [Bound],
+        bound: &mut [BoundRow],
         entry: usize,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
-        if found.noted.is_empty() {
+        if found.ssi_reads.is_empty() {
             let items = found.items.iter().copied();
             return self.visible_rows(items, map, bound, entry, sink);
         }
-        let (mut items, mut noted) = (&found.items[..], &found.noted[..]);
+        let (mut items, mut ssi_reads) = (&found.items[..], &found.ssi_reads[..]);
         while let Some(first) = items.first() {
-            let page = self.store.place_of(*first).0;
+            let page = self.store.tuple_location(*first).0;
             let same = items.iter();
-            let same = same.take_while(|v| self.store.place_of(**v).0 == page);
+            let same = same.take_while(|v| self.store.tuple_location(**v).0 == page);
             let (here, later) = items.split_at(same.count());
             // The noted ones are some of the items, in the same order.
             let mut count = 0;
             for version in here {
-                count += usize::from(noted.get(count) == Some(version));
+                count += usize::from(ssi_reads.get(count) == Some(version));
             }
             self.store
-                .ssi_fetch(self.run, &self.snapshot, &noted[..count])?;
+                .ssi_fetch(self.run, &self.snapshot, &ssi_reads[..count])?;
             let here = here.iter().copied();
-            if self.visible_rows(here, map, bound, entry, sink)? == Flow::Enough {
-                return Ok(Flow::Enough);
+            if self.visible_rows(here, map, bound, entry, sink)? == Flow::Done {
+                return Ok(Flow::Done);
             }
-            (items, noted) = (later, &noted[count..]);
+            (items, ssi_reads) = (later, &ssi_reads[count..]);
         }
-        Ok(Flow::More)
+        Ok(Flow::Continue)
     }
 
     /// The versions that an index gives for the conditions; more than these may be given, never
@@ -125,15 +125,15 @@ impl Exec<'_> {
         table: &Table,
         index: usize,
         keys: &[KeyCondition],
-        around: Around<'_>,
-        bound: &[Bound],
-    ) -> Result<Found, Stop> {
+        around: OuterScope<'_>,
+        bound: &[BoundRow],
+    ) -> Result<IndexMatches, Stop> {
         let index = &table.indexes[index];
         if matches!(index.method, IndexMethod::Gin { .. }) {
             return self.gin_rows(index, keys, around, bound);
         }
         let mut prefix: Vec<Value> = Vec::with_capacity(keys.len());
-        let mut among: Option<Arc<[Value]>> = None;
+        let mut any_values: Option<Arc<[Value]>> = None;
         for (position, condition) in keys.iter().enumerate() {
             if condition.key != position {
                 break;
@@ -142,22 +142,22 @@ impl Exec<'_> {
                 KeyOp::Eq => {
                     let value = self.evaluate(&condition.operand, bound, around)?;
                     if value.is_null() {
-                        return Ok(Found::default());
+                        return Ok(IndexMatches::default());
                     }
                     prefix.push(value);
                 }
                 KeyOp::IsNull => prefix.push(Value::Null),
                 KeyOp::Any => {
                     match self.evaluate(&condition.operand, bound, around)? {
-                        Value::Array(items) => among = Some(items),
-                        _ => return Ok(Found::default()),
+                        Value::Array(items) => any_values = Some(items),
+                        _ => return Ok(IndexMatches::default()),
                     }
                     break;
                 }
                 KeyOp::Lt | KeyOp::Le | KeyOp::Gt | KeyOp::Ge | KeyOp::Contains => break,
             }
         }
-        let mut found: Vec<VersionId> = match &among {
+        let mut found: Vec<VersionId> = match &any_values {
             Some(items) => {
                 let mut found = Vec::new();
                 for item in items.iter().filter(|v| !v.is_null()) {
@@ -173,22 +173,22 @@ impl Exec<'_> {
             }
             None => self.store.index_lookup(index.id, &prefix, false),
         };
-        let mut noted = match index.method {
+        let mut ssi_reads = match index.method {
             IndexMethod::BTree => {
-                self.note_index_scan(index, keys, prefix, &found, around, bound)?
+                self.record_btree_search(index, keys, prefix, &found, around, bound)?
             }
             _ => {
-                let searched = among.map_or(prefix, |items| items.to_vec());
-                self.note_keys(index.id, searched, &found)?
+                let searched = any_values.map_or(prefix, |items| items.to_vec());
+                self.record_key_search(index.id, searched, &found)?
             }
         };
-        if !(index.unique && is_whole(index.keys.len(), keys)) && found.len() > 1 {
-            self.sort_by_place(&mut found);
-            self.sort_by_place(&mut noted);
+        if !(index.unique && has_equality_on_all_keys(index.keys.len(), keys)) && found.len() > 1 {
+            self.sort_by_heap_order(&mut found);
+            self.sort_by_heap_order(&mut ssi_reads);
         }
-        Ok(Found {
+        Ok(IndexMatches {
             items: found,
-            noted,
+            ssi_reads,
         })
     }
 
@@ -197,22 +197,22 @@ impl Exec<'_> {
         &mut self,
         index: &Index,
         keys: &[KeyCondition],
-        around: Around<'_>,
-        bound: &[Bound],
-    ) -> Result<Found, Stop> {
+        around: OuterScope<'_>,
+        bound: &[BoundRow],
+    ) -> Result<IndexMatches, Stop> {
         let mut wanted: Vec<Value> = Vec::new();
         for condition in keys {
             match self.evaluate(&condition.operand, bound, around)? {
                 Value::Array(items) => wanted.extend(items.iter().cloned()),
-                _ => return Ok(Found::default()),
+                _ => return Ok(IndexMatches::default()),
             }
         }
         if wanted.iter().any(Value::is_null) {
-            return Ok(Found::default());
+            return Ok(IndexMatches::default());
         }
         if wanted.is_empty() && self.is_serializable() {
-            let what = "a search for every row of a GIN index at SERIALIZABLE";
-            return Err(DbError::unsupported(what, None).into());
+            let feature = "a search for every row of a GIN index at SERIALIZABLE";
+            return Err(DbError::unsupported(feature, None).into());
         }
         let has_all = |key: &Value| {
             let Value::Array(items) = key else {
@@ -227,16 +227,16 @@ impl Exec<'_> {
         let entries = self.store.index_scan(index.id, false);
         let found = entries.iter().filter(|entry| has_all(&entry.key[0]));
         let mut found: Vec<VersionId> = found.map(|entry| entry.version).collect();
-        self.sort_by_place(&mut found);
-        let noted = self.note_keys(index.id, wanted, &found)?;
-        Ok(Found {
+        self.sort_by_heap_order(&mut found);
+        let ssi_reads = self.record_key_search(index.id, wanted, &found)?;
+        Ok(IndexMatches {
             items: found,
-            noted,
+            ssi_reads,
         })
     }
 
     /// Puts versions into the physical order of their chains.
-    fn sort_by_place(&self, versions: &mut Vec<VersionId>) {
+    fn sort_by_heap_order(&self, versions: &mut Vec<VersionId>) {
         versions.sort_unstable_by_key(|v| {
             let version = self.store.version(*v);
             (version.root, version.position)
@@ -246,7 +246,7 @@ impl Exec<'_> {
 
     /// SERIALIZABLE: an index that is no B-tree was searched for keys and gave these versions. Those
     /// that are to be noted when they are come to.
-    fn note_keys(
+    fn record_key_search(
         &mut self,
         index: RelationId,
         keys: Vec<Value>,
@@ -255,22 +255,26 @@ impl Exec<'_> {
         if !self.is_serializable() {
             return Ok(Vec::new());
         }
-        let searched = Searched::Keys(keys);
+        let searched = IndexSearch::Keys(keys);
         self.store.ssi_search(self.run, index, &searched)?;
         Ok(found.to_vec())
     }
 
     /// SERIALIZABLE: a sequential scan of a table that has these versions begins.
-    pub(super) fn note_scan(&mut self, table: RelationId, items: &[VersionId]) -> Result<(), Stop> {
-        if self.is_serializable() && !self.unnoted {
+    pub(super) fn record_seq_scan(
+        &mut self,
+        table: RelationId,
+        items: &[VersionId],
+    ) -> Result<(), Stop> {
+        if self.is_serializable() && !self.reads_recorded_elsewhere {
             let found = self.schema.tables.get(&table);
             let mut indexes = found.iter().flat_map(|t| &t.indexes);
             let searched = |index: &Index| {
                 matches!(index.method, IndexMethod::Gin { .. }) && index.keys[0].ty == Type::Jsonb
             };
             if indexes.any(searched) {
-                let what = "a table with a GIN index on jsonb at SERIALIZABLE";
-                return Err(DbError::unsupported(what, None).into());
+                let feature = "a table with a GIN index on jsonb at SERIALIZABLE";
+                return Err(DbError::unsupported(feature, None).into());
             }
             self.store
                 .ssi_scan(self.run, &self.snapshot, table, items)?;
@@ -279,7 +283,7 @@ impl Exec<'_> {
     }
 
     /// SERIALIZABLE: an index was read for the keys that start with `prefix`, and gave these versions.
-    pub(super) fn note_lookup(
+    pub(super) fn record_index_lookup(
         &mut self,
         index: RelationId,
         prefix: &[Value],
@@ -287,28 +291,28 @@ impl Exec<'_> {
     ) -> Result<(), Stop> {
         if self.is_serializable() {
             let ranks = self.store.span(index, prefix);
-            self.note_ranks(index, ranks, found)?;
+            self.record_index_range(index, ranks, found)?;
         }
         Ok(())
     }
 
     /// SERIALIZABLE: an index was read from one end, and gave these versions.
-    pub(super) fn note_versions(
+    pub(super) fn record_index_end_scan(
         &mut self,
         index: RelationId,
         found: &[VersionId],
     ) -> Result<(), Stop> {
         let ranks = self.store.span_of(index, found);
-        self.note_ranks(index, ranks, found)
+        self.record_index_range(index, ranks, found)
     }
 
-    fn note_ranks(
+    fn record_index_range(
         &mut self,
         index: RelationId,
         ranks: std::ops::Range<usize>,
         found: &[VersionId],
     ) -> Result<(), Stop> {
-        let searched = Searched::Ranks(ranks);
+        let searched = IndexSearch::Ranks(ranks);
         self.store.ssi_search(self.run, index, &searched)?;
         self.store.ssi_fetch(self.run, &self.snapshot, found)?;
         Ok(())
@@ -316,14 +320,14 @@ impl Exec<'_> {
 
     /// SERIALIZABLE: an index was searched and gave these versions. Those that are to be noted when
     /// they are come to.
-    fn note_index_scan(
+    fn record_btree_search(
         &mut self,
         index: &Index,
         keys: &[KeyCondition],
         prefix: Vec<Value>,
         found: &[VersionId],
-        around: Around<'_>,
-        bound: &[Bound],
+        around: OuterScope<'_>,
+        bound: &[BoundRow],
     ) -> Result<Vec<VersionId>, Stop> {
         if !self.is_serializable() {
             return Ok(Vec::new());
@@ -350,7 +354,7 @@ impl Exec<'_> {
             let mut kept = Vec::new();
             for version in found {
                 let row = Row::clone(self.store.row(version));
-                let key = self.of_row(&index.keys[condition.key].expr, &row, around)?;
+                let key = self.eval_on_row(&index.keys[condition.key].expr, &row, around)?;
                 if !key.is_null() && wanted(compare_values(&key, &operand)) {
                     kept.push(version);
                 }
@@ -361,14 +365,14 @@ impl Exec<'_> {
             true => self.store.span(index.id, &prefix),
             false => self.store.span_of(index.id, &found),
         };
-        let searched = Searched::Ranks(ranks);
+        let searched = IndexSearch::Ranks(ranks);
         self.store.ssi_search(self.run, index.id, &searched)?;
         Ok(found)
     }
 
     /// The row of a sequence read as a table.
     pub(super) fn sequence_row(&mut self, sequence: &Sequence) -> Result<Row, Stop> {
-        uncommitted::see();
+        uncommitted::mark_observed();
         let (last, called) = self
             .store
             .sequence(self.session, sequence.id)
@@ -386,15 +390,15 @@ impl Exec<'_> {
 
     /// Remembers which versions the bound rows are, for system columns.
     #[inline]
-    pub(super) fn bind_addresses(&mut self, bound: &[Bound]) {
-        if !self.info.addresses {
+    pub(super) fn bind_addresses(&mut self, bound: &[BoundRow]) {
+        if !self.info.reads_system_columns {
             return;
         }
-        self.keep_addresses(bound);
+        self.record_addresses(bound);
     }
 
     #[inline(never)]
-    fn keep_addresses(&mut self, bound: &[Bound]) {
+    fn record_addresses(&mut self, bound: &[BoundRow]) {
         for b in bound {
             if let (Some(row), Some(version)) = (&b.row, b.version) {
                 let address = (row.as_ptr(), version);
@@ -413,7 +417,7 @@ impl Exec<'_> {
         entry: usize,
         scope: &Scope<'_>,
     ) -> Result<Value, Stop> {
-        uncommitted::see();
+        uncommitted::mark_observed();
         let pointer = scope.rows[entry].as_ptr();
         let found = self.addresses.iter().find(|(p, _)| *p == pointer);
         let Some(&(_, version)) = found else {

@@ -9,12 +9,12 @@
 use std::sync::Arc;
 
 use rowlock_model::{Row, Value};
-pub(super) use rowlock_sql_postgres::plan::trigger::Action;
+pub(super) use rowlock_sql_postgres::plan::trigger::TriggerOp;
 use rowlock_sql_postgres::plan::trigger::is_of_kind;
 use smallvec::SmallVec;
 
-use super::bound::{Around, Bound};
-use super::write::Replaced;
+use super::bound::{BoundRow, OuterScope};
+use super::write::RowWriteResult;
 use super::{Exec, Stop};
 use crate::{Follow, LockOutcome, RelId, RowLock, VersionId, WaitPolicy, errors};
 use rowlock_sql_postgres::plan::catalog::{Table, Timing, Trigger};
@@ -22,13 +22,13 @@ use rowlock_sql_postgres::plan::expr;
 
 /// One firing of a trigger.
 #[derive(Clone, Copy)]
-pub(super) struct Firing<'f> {
+pub(super) struct TriggerContext<'f> {
     /// Which trigger.
     pub(super) trigger: &'f Trigger,
     /// Of which table.
     pub(super) table: &'f Table,
     /// For what.
-    pub(super) action: Action,
+    pub(super) action: TriggerOp,
     /// `OLD`.
     pub(super) old: Option<&'f Row>,
     /// `NEW`.
@@ -37,20 +37,20 @@ pub(super) struct Firing<'f> {
 
 /// The triggers of a kind, in the order in which they fire. `set`: the columns that an update
 /// assigns to.
-fn of_kind<'t>(
+fn matching_triggers<'t>(
     table: &'t Table,
     timing: Timing,
     each_row: bool,
-    action: Action,
+    action: TriggerOp,
     set: &[usize],
 ) -> Vec<&'t Trigger> {
-    let concerned = |t: &&Trigger| {
+    let applies = |t: &&Trigger| {
         is_of_kind(t, timing, each_row, action)
-            && (action != Action::Update
+            && (action != TriggerOp::Update
                 || t.columns.is_empty()
                 || t.columns.iter().any(|c| set.contains(c)))
     };
-    let mut found: Vec<&Trigger> = table.triggers.iter().filter(concerned).collect();
+    let mut found: Vec<&Trigger> = table.triggers.iter().filter(applies).collect();
     found.sort_by(|a, b| a.name.cmp(&b.name));
     found
 }
@@ -60,13 +60,13 @@ impl Exec<'_> {
     pub(super) fn before_statement(
         &mut self,
         table: &Table,
-        action: Action,
+        action: TriggerOp,
         set: &[usize],
     ) -> Result<(), Stop> {
         if table.triggers.is_empty() {
             return Ok(());
         }
-        let found = of_kind(table, Timing::Before, false, action, set);
+        let found = matching_triggers(table, Timing::Before, false, action, set);
         if found.is_empty() || self.statement_fired.contains(&(table.id, action)) {
             return Ok(());
         }
@@ -79,11 +79,11 @@ impl Exec<'_> {
 
     /// Queues `AFTER` triggers of a statement. Those that are queued already and have not fired give way:
     /// they fire once, after all that is part of the statement.
-    pub(super) fn after_statement(&mut self, table: &Table, action: Action, set: &[usize]) {
+    pub(super) fn after_statement(&mut self, table: &Table, action: TriggerOp, set: &[usize]) {
         if table.triggers.is_empty() {
             return;
         }
-        for trigger in of_kind(table, Timing::After, false, action, set) {
+        for trigger in matching_triggers(table, Timing::After, false, action, set) {
             self.unqueue_trigger(table, trigger, action);
             self.queue_trigger(table, trigger, action, None, None);
         }
@@ -93,9 +93,9 @@ impl Exec<'_> {
         &mut self,
         table: &Table,
         trigger: &Trigger,
-        action: Action,
+        action: TriggerOp,
     ) -> Result<(), Stop> {
-        let firing = Firing {
+        let firing = TriggerContext {
             trigger,
             table,
             action,
@@ -109,20 +109,20 @@ impl Exec<'_> {
     }
 
     /// Whether the `WHEN` of a trigger holds.
-    fn trigger_applies(&mut self, firing: Firing<'_>) -> Result<bool, Stop> {
+    fn trigger_applies(&mut self, firing: TriggerContext<'_>) -> Result<bool, Stop> {
         let Some(when) = &firing.trigger.when else {
             return Ok(true);
         };
         let bind = |row: Option<&Row>| match row {
-            Some(row) => Bound::computed(Row::clone(row)),
-            None => Bound::default(),
+            Some(row) => BoundRow::computed(Row::clone(row)),
+            None => BoundRow::default(),
         };
         let bound = [bind(firing.old), bind(firing.new)];
-        let around = Around {
+        let around = OuterScope {
             params: &[],
             outer: None,
         };
-        around.with(&bound, |scope| {
+        around.with_scope(&bound, |scope| {
             Ok(expr::test(when, scope, self)? == Some(true))
         })
     }
@@ -132,7 +132,7 @@ impl Exec<'_> {
     pub(super) fn before_row(
         &mut self,
         table: &Table,
-        action: Action,
+        action: TriggerOp,
         set: &[usize],
         old: Option<&Row>,
         new: Vec<Value>,
@@ -141,8 +141,8 @@ impl Exec<'_> {
             return Ok(Some(new));
         }
         let mut new: Row = new.into();
-        for trigger in of_kind(table, Timing::Before, true, action, set) {
-            let firing = Firing {
+        for trigger in matching_triggers(table, Timing::Before, true, action, set) {
+            let firing = TriggerContext {
                 trigger,
                 table,
                 action,
@@ -162,11 +162,11 @@ impl Exec<'_> {
 
     /// Fires `BEFORE DELETE` triggers for a row: whether it is to be deleted.
     pub(super) fn before_delete(&mut self, table: &Table, old: &Row) -> Result<bool, Stop> {
-        for trigger in of_kind(table, Timing::Before, true, Action::Delete, &[]) {
-            let firing = Firing {
+        for trigger in matching_triggers(table, Timing::Before, true, TriggerOp::Delete, &[]) {
+            let firing = TriggerContext {
                 trigger,
                 table,
-                action: Action::Delete,
+                action: TriggerOp::Delete,
                 old: Some(old),
                 new: None,
             };
@@ -181,7 +181,7 @@ impl Exec<'_> {
     pub(super) fn after_row(
         &mut self,
         table: &Table,
-        action: Action,
+        action: TriggerOp,
         set: &[usize],
         old: Option<&Row>,
         new: Option<&Row>,
@@ -189,11 +189,11 @@ impl Exec<'_> {
         if table.triggers.is_empty() {
             return Ok(());
         }
-        if table.asks_for_changes() {
-            self.note_changed(table, action, old, new);
+        if table.has_transition_tables() {
+            self.capture_transition_rows(table, action, old, new);
         }
-        for trigger in of_kind(table, Timing::After, true, action, set) {
-            let firing = Firing {
+        for trigger in matching_triggers(table, Timing::After, true, action, set) {
+            let firing = TriggerContext {
                 trigger,
                 table,
                 action,
@@ -207,18 +207,18 @@ impl Exec<'_> {
         Ok(())
     }
 
-    fn note_changed(
+    fn capture_transition_rows(
         &mut self,
         table: &Table,
-        action: Action,
+        action: TriggerOp,
         old: Option<&Row>,
         new: Option<&Row>,
     ) {
-        let of = (table.id, action);
-        let at = self.changed.iter().position(|changed| changed.of == of);
+        let key = (table.id, action);
+        let at = self.changed.iter().position(|changed| changed.key == key);
         let at = at.unwrap_or_else(|| {
             let (old, new) = (Vec::new(), Vec::new());
-            self.changed.push(Changed { of, old, new });
+            self.changed.push(TransitionRows { key, old, new });
             self.changed.len() - 1
         });
         let row = |row: &Row| Value::Array(Exec::live_values(table, row).to_vec().into());
@@ -232,10 +232,10 @@ impl Exec<'_> {
         &mut self,
         version: VersionId,
         strength: RowLock,
-    ) -> Result<Replaced, Stop> {
+    ) -> Result<RowWriteResult, Stop> {
         let follow = Follow {
-            to_newest: !self.keeps_snapshot(),
-            newer_too: false,
+            to_newest: !self.uses_transaction_snapshot(),
+            lock_newer_versions: false,
         };
         let outcome = self.store.lock_row(
             self.run,
@@ -246,18 +246,18 @@ impl Exec<'_> {
             follow,
         )?;
         Ok(match outcome {
-            LockOutcome::Locked => Replaced::Done(version),
-            LockOutcome::LockedNewer(newer) => Replaced::Newer(newer),
+            LockOutcome::Locked => RowWriteResult::Done(version),
+            LockOutcome::LockedNewer(newer) => RowWriteResult::Newer(newer),
             LockOutcome::Updated => return Err(errors::concurrent_update().into()),
-            LockOutcome::Deleted if self.keeps_snapshot() => {
+            LockOutcome::Deleted if self.uses_transaction_snapshot() => {
                 return Err(errors::concurrent_delete().into());
             }
             LockOutcome::SelfModified(cid) if cid != self.snapshot.cid => {
                 return Err(errors::modified_by_current_command("updated").into());
             }
-            LockOutcome::Deleted => Replaced::Gone,
-            LockOutcome::SelfModified(_) => Replaced::Again,
-            LockOutcome::Invisible => Replaced::Skip,
+            LockOutcome::Deleted => RowWriteResult::Deleted,
+            LockOutcome::SelfModified(_) => RowWriteResult::SelfModified,
+            LockOutcome::Invisible => RowWriteResult::Skip,
             LockOutcome::WouldBlock => unreachable!("a lock that waits does not give up"),
         })
     }
@@ -286,9 +286,9 @@ impl Exec<'_> {
 
 /// The rows that a statement has changed in a table, for triggers that ask for them.
 #[derive(Clone, Debug)]
-pub(super) struct Changed {
+pub(super) struct TransitionRows {
     /// The table, and what was done to it.
-    pub(super) of: (RelId, Action),
+    pub(super) key: (RelId, TriggerOp),
     /// The old rows, each an array.
     pub(super) old: Vec<Value>,
     /// The new ones.
@@ -296,7 +296,7 @@ pub(super) struct Changed {
 }
 
 /// The columns that assignments are made to.
-pub(super) fn columns_set(
+pub(super) fn assigned_columns(
     set: &[rowlock_sql_postgres::plan::write::Assignment],
 ) -> SmallVec<[usize; 4]> {
     set.iter().map(|a| a.column).collect()
@@ -308,7 +308,7 @@ pub(super) struct QueuedTrigger {
     /// Its name.
     pub(super) trigger: Arc<Trigger>,
     /// For what.
-    pub(super) action: Action,
+    pub(super) action: TriggerOp,
     /// `OLD`.
     pub(super) old: Option<Row>,
     /// `NEW`.

@@ -191,7 +191,7 @@ pub(super) fn expr(visitor: &mut impl Visitor, e: &Expr) {
         Expr::And(list) | Expr::Or(list) | Expr::Coalesce(list) | Expr::Array(list) => {
             exprs(visitor, list);
         }
-        Expr::Extreme { args, .. }
+        Expr::MinMax { args, .. }
         | Expr::Call { args, .. }
         | Expr::Routine { args, .. }
         | Expr::Host { args, .. } => {

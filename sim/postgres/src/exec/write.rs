@@ -11,12 +11,12 @@ use rowlock_engine::uncommitted;
 use rowlock_model::{Row, Value};
 use smallvec::SmallVec;
 
-use super::bound::{Around, Bound, BoundRows};
+use super::bound::{BoundRow, BoundRows, OuterScope};
 use super::constraint::{changes_index, update_strength};
-use super::foreign_key::Event;
+use super::foreign_key::RowEvent;
 use super::partition::Leaf;
 use super::select::RowSink;
-use super::trigger::{Action, columns_set};
+use super::trigger::{TriggerOp, assigned_columns};
 use super::{Exec, Flow, Stop};
 use crate::{Follow, LockOutcome, RowLock, VersionId, WaitPolicy, WriteOutcome, errors};
 use rowlock_sql_postgres::plan::catalog::{Table, Timing};
@@ -32,10 +32,10 @@ impl Exec<'_> {
     pub(super) fn write(
         &mut self,
         write: &Write,
-        around: Around<'_>,
+        around: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
-        uncommitted::see();
+        uncommitted::mark_observed();
         match write {
             Write::Insert(insert) => self.insert(insert, around, sink),
             Write::Update(update) => self.update(update, around, sink),
@@ -45,7 +45,7 @@ impl Exec<'_> {
     }
 
     /// The `WITH` of a write, for [`finish_ctes`](Self::finish_ctes).
-    pub(super) fn write_with(write: &Write) -> &[Cte] {
+    pub(super) fn write_ctes(write: &Write) -> &[Cte] {
         match write {
             Write::Insert(insert) => &insert.with,
             Write::Update(update) => &update.with,
@@ -57,7 +57,7 @@ impl Exec<'_> {
     fn insert(
         &mut self,
         insert: &Insert,
-        around: Around<'_>,
+        around: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
         self.open_ctes(&insert.with, around);
@@ -65,54 +65,56 @@ impl Exec<'_> {
             Some(OnConflict {
                 action: ConflictAction::Update { set, .. },
                 ..
-            }) => Some(columns_set(set)),
+            }) => Some(assigned_columns(set)),
             _ => None,
         };
-        self.before_statement(&insert.table, Action::Insert, &[])?;
+        self.before_statement(&insert.table, TriggerOp::Insert, &[])?;
         if let Some(columns) = &updated {
-            self.before_statement(&insert.table, Action::Update, columns)?;
+            self.before_statement(&insert.table, TriggerOp::Update, columns)?;
         }
         let mut affected = 0;
         if let Some(source) = &insert.source {
             let scope = around.scope();
-            self.query(source, Around::inside(&scope), &mut |exec, row| {
-                let bound = [Bound::default(), Bound::computed(row)];
+            self.query(source, OuterScope::nested_in(&scope), &mut |exec, row| {
+                let bound = [BoundRow::default(), BoundRow::computed(row)];
                 exec.insert_row(insert, &bound, around, &mut affected, sink)?;
-                Ok(Flow::More)
+                Ok(Flow::Continue)
             })?;
         } else {
-            let bound = [Bound::default(), Bound::computed([].into())];
+            let bound = [BoundRow::default(), BoundRow::computed([].into())];
             self.insert_row(insert, &bound, around, &mut affected, sink)?;
         }
         if let Some(columns) = &updated {
-            self.after_statement(&insert.table, Action::Update, columns);
+            self.after_statement(&insert.table, TriggerOp::Update, columns);
         }
-        self.after_statement(&insert.table, Action::Insert, &[]);
+        self.after_statement(&insert.table, TriggerOp::Insert, &[]);
         Ok(affected)
     }
 
     fn insert_row(
         &mut self,
         insert: &Insert,
-        bound: &[Bound],
-        around: Around<'_>,
+        bound: &[BoundRow],
+        around: OuterScope<'_>,
         affected: &mut u64,
         sink: RowSink<'_>,
     ) -> Result<(), Stop> {
         let row = self.project(&insert.values, bound, around)?;
         let (leaf, row) = self.route(&insert.table, row)?;
-        let Some(row) = self.before_row(&leaf.table, Action::Insert, &[], None, row)? else {
+        let Some(row) = self.before_row(&leaf.table, TriggerOp::Insert, &[], None, row)? else {
             return Ok(());
         };
         let row = self.finish_row(&leaf.table, row, around)?;
         self.open_indexes(&leaf.table);
         let written = match &insert.conflict {
             None => Some(self.store_row(&leaf.table, &row, around)?),
-            Some(conflict) => self.insert_or(&insert.table, &leaf, conflict, &row, around)?,
+            Some(conflict) => {
+                self.insert_on_conflict(&insert.table, &leaf, conflict, &row, around)?
+            }
         };
         if let Some(version) = written {
             *affected += 1;
-            let bound = [self.bind_of(&leaf, version)];
+            let bound = [self.bind_for_leaf(&leaf, version)];
             self.returning(&insert.returning, &bound, around, sink)?;
         }
         Ok(())
@@ -120,7 +122,7 @@ impl Exec<'_> {
 
     /// The first row of an INSERT locks the indexes of its table until the statement ends.
     fn open_indexes(&mut self, table: &Table) {
-        if self.store.has_viewers() && !self.opened.contains(&table.id) {
+        if self.store.tracks_views() && !self.opened.contains(&table.id) {
             self.opened.push(table.id);
         }
     }
@@ -130,22 +132,22 @@ impl Exec<'_> {
         &mut self,
         table: &Table,
         row: &Row,
-        around: Around<'_>,
+        around: OuterScope<'_>,
     ) -> Result<VersionId, Stop> {
-        self.note_insert(table)?;
+        self.check_insert_conflict(table)?;
         let version = self
             .store
             .insert(self.run, &self.snapshot, table.id, Row::clone(row));
-        self.index_row(table, row, version, None, &[], around)?;
+        self.insert_index_entries(table, row, version, None, &[], around)?;
         self.check_exclusions(table, row, version, false, around)?;
         self.wrote = true;
-        self.queue(table, Event::Insert(Row::clone(row)), version);
-        self.after_row(table, Action::Insert, &[], None, Some(row))?;
+        self.queue(table, RowEvent::Insert(Row::clone(row)), version);
+        self.after_row(table, TriggerOp::Insert, &[], None, Some(row))?;
         Ok(version)
     }
 
     /// SERIALIZABLE: a row is about to be inserted.
-    pub(super) fn note_insert(&mut self, table: &Table) -> Result<(), Stop> {
+    pub(super) fn check_insert_conflict(&mut self, table: &Table) -> Result<(), Stop> {
         if self.is_serializable() && !self.run.is_replaying() {
             self.store.ssi_insert(self.session, table.id)?;
         }
@@ -155,16 +157,16 @@ impl Exec<'_> {
     fn update(
         &mut self,
         update: &Update,
-        around: Around<'_>,
+        around: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
         self.open_ctes(&update.with, around);
         // Only triggers ask which they are.
         let columns = match update.table.triggers.is_empty() {
             true => SmallVec::new(),
-            false => columns_set(&update.set),
+            false => assigned_columns(&update.set),
         };
-        self.before_statement(&update.table, Action::Update, &columns)?;
+        self.before_statement(&update.table, TriggerOp::Update, &columns)?;
         let target = &update.source.range[0];
         let mut affected = 0;
         self.source(&update.source, around, None, &mut |exec, bound| {
@@ -179,26 +181,28 @@ impl Exec<'_> {
                 let outcome = exec.write_updated(table, set, &leaf, version, row, around)?;
                 exec.trace_target(&update.source, version, &outcome);
                 match outcome {
-                    Replaced::Done(new) => {
+                    RowWriteResult::Done(new) => {
                         affected += 1;
                         if update.returning.columns.is_empty() {
-                            return Ok(Flow::More);
+                            return Ok(Flow::Continue);
                         }
                         bound[0] = exec.bind_written(update, new);
                         exec.returning(&update.returning, &bound, around, sink)?;
-                        return Ok(Flow::More);
+                        return Ok(Flow::Continue);
                     }
-                    Replaced::Skip | Replaced::Gone | Replaced::Again => return Ok(Flow::More),
-                    Replaced::Newer(newer) => {
-                        bound[0] = exec.bind_at(target, newer);
-                        if !exec.passes_again(&update.source, &mut bound, around)? {
-                            return Ok(Flow::More);
+                    RowWriteResult::Skip
+                    | RowWriteResult::Deleted
+                    | RowWriteResult::SelfModified => return Ok(Flow::Continue),
+                    RowWriteResult::Newer(newer) => {
+                        bound[0] = exec.bind_for_entry(target, newer);
+                        if !exec.recheck_write_predicate(&update.source, &mut bound, around)? {
+                            return Ok(Flow::Continue);
                         }
                     }
                 }
             }
         })?;
-        self.after_statement(&update.table, Action::Update, &columns);
+        self.after_statement(&update.table, TriggerOp::Update, &columns);
         Ok(affected)
     }
 
@@ -210,20 +214,20 @@ impl Exec<'_> {
         leaf: &Leaf,
         version: VersionId,
         bound: &mut BoundRows,
-        around: Around<'_>,
+        around: OuterScope<'_>,
     ) -> Result<Vec<Value>, Stop> {
         bound.truncate(update.source.range.len());
         for plan in &update.rows {
-            let rows = around.with(bound, |scope| self.rows(plan, scope))?;
+            let rows = around.with_scope(bound, |scope| self.subquery_rows(plan, scope))?;
             let row = match &rows[..] {
                 [] => vec![Value::Null; plan.query.columns.len()].into(),
                 [row] => Row::clone(row),
                 _ => return Err(errors::more_than_one_row().into()),
             };
-            bound.push(Bound::computed(row));
+            bound.push(BoundRow::computed(row));
         }
         let old = self.store.row(version).to_vec();
-        self.assigned(&leaf.own_set(&update.set), old, bound, around)
+        self.apply_assignments(&leaf.to_leaf_assignments(&update.set), old, bound, around)
     }
 
     /// Writes the new image of a row: triggers, checks, and the way into another partition.
@@ -234,29 +238,29 @@ impl Exec<'_> {
         leaf: &Leaf,
         version: VersionId,
         row: Vec<Value>,
-        around: Around<'_>,
-    ) -> Result<Replaced, Stop> {
+        around: OuterScope<'_>,
+    ) -> Result<RowWriteResult, Stop> {
         let table = &leaf.table;
-        let set = leaf.own_set(set);
+        let set = leaf.to_leaf_assignments(set);
         let mut row = row;
         if !table.triggers.is_empty() {
-            let columns = columns_set(&set);
-            if table.has_triggers(Timing::Before, true, Action::Update) {
-                match self.lock_for_trigger(version, set_strength(table, &set))? {
-                    Replaced::Done(_) => {}
+            let columns = assigned_columns(&set);
+            if table.has_triggers(Timing::Before, true, TriggerOp::Update) {
+                match self.lock_for_trigger(version, lock_mode_for_assignments(table, &set))? {
+                    RowWriteResult::Done(_) => {}
                     other => return Ok(other),
                 }
             }
             let old = Row::clone(self.store.row(version));
-            match self.before_row(table, Action::Update, &columns, Some(&old), row)? {
+            match self.before_row(table, TriggerOp::Update, &columns, Some(&old), row)? {
                 Some(changed) => row = changed,
-                None => return Ok(Replaced::Skip),
+                None => return Ok(RowWriteResult::Skip),
             }
         }
         if table.partition.is_some() && root.partitioned.is_some() {
-            self.generate(table, &mut row, around)?;
+            self.compute_generated(table, &mut row, around)?;
             let whole: Row = row.clone().into();
-            if !self.belongs(table, &whole)? {
+            if !self.satisfies_partition(table, &whole)? {
                 return self.move_row(root, leaf, version, &whole, around);
             }
         }
@@ -271,48 +275,48 @@ impl Exec<'_> {
         leaf: &Leaf,
         version: VersionId,
         row: &Row,
-        around: Around<'_>,
-    ) -> Result<Replaced, Stop> {
+        around: OuterScope<'_>,
+    ) -> Result<RowWriteResult, Stop> {
         let table = &leaf.table;
-        if table.has_triggers(Timing::Before, true, Action::Delete) {
+        if table.has_triggers(Timing::Before, true, TriggerOp::Delete) {
             match self.lock_for_trigger(version, RowLock::Update)? {
-                Replaced::Done(_) => {}
+                RowWriteResult::Done(_) => {}
                 other => return Ok(other),
             }
             let old = Row::clone(self.store.row(version));
             if !self.before_delete(table, &old)? {
-                return Ok(Replaced::Skip);
+                return Ok(RowWriteResult::Skip);
             }
         }
         let old = Row::clone(self.store.row(version));
-        match self.take_away(table, version, true)? {
-            Replaced::Done(_) => {}
+        match self.delete_version(table, version, true)? {
+            RowWriteResult::Done(_) => {}
             other => return Ok(other),
         }
-        let new = leaf.ancestors_row(row);
+        let new = leaf.to_ancestor_row(row);
         let (dest, row) = self.route(root, new.to_vec())?;
-        let row = self.before_row(&dest.table, Action::Insert, &[], None, row)?;
+        let row = self.before_row(&dest.table, TriggerOp::Insert, &[], None, row)?;
         let Some(row) = row else {
-            return Ok(Replaced::Skip);
+            return Ok(RowWriteResult::Skip);
         };
         let row = self.finish_row(&dest.table, row, around)?;
         let written = self.store_row(&dest.table, &row, around)?;
         // For keys that refer to the partitioned table, the row was updated.
-        let old = leaf.ancestors_row(&old);
-        let new = dest.ancestors_row(&row);
+        let old = leaf.to_ancestor_row(&old);
+        let new = dest.to_ancestor_row(&row);
         self.queue_update(root, old, new, written, false);
-        Ok(Replaced::Done(written))
+        Ok(RowWriteResult::Done(written))
     }
 
     /// The row that an update has written, as its `RETURNING` sees it.
-    fn bind_written(&self, update: &Update, version: VersionId) -> Bound {
+    fn bind_written(&self, update: &Update, version: VersionId) -> BoundRow {
         let target = &update.source.range[0];
         let Some(members) = &target.members else {
             return self.bind(version);
         };
         let stored = self.store.version(version).table;
         if members.iter().any(|m| m.table.id == stored) {
-            return self.bind_at(target, version);
+            return self.bind_for_entry(target, version);
         }
         // It went into a partition that the statement did not read.
         let table = self.table(stored);
@@ -320,16 +324,16 @@ impl Exec<'_> {
             map: rowlock_sql_postgres::plan::column_map(&update.table, &table),
             table,
         };
-        self.bind_of(&leaf, version)
+        self.bind_for_leaf(&leaf, version)
     }
 
     /// `row` with the assignments made.
-    pub(super) fn assigned(
+    pub(super) fn apply_assignments(
         &mut self,
         set: &[Assignment],
         mut row: Vec<Value>,
-        bound: &[Bound],
-        around: Around<'_>,
+        bound: &[BoundRow],
+        around: OuterScope<'_>,
     ) -> Result<Vec<Value>, Stop> {
         for assignment in set {
             row[assignment.column] = self.evaluate(&assignment.value, bound, around)?;
@@ -344,11 +348,11 @@ impl Exec<'_> {
         set: &[Assignment],
         version: VersionId,
         row: Row,
-        around: Around<'_>,
-    ) -> Result<Replaced, Stop> {
+        around: OuterScope<'_>,
+    ) -> Result<RowWriteResult, Stop> {
         let old = Row::clone(self.store.row(version));
         let strength = update_strength(table, &old, &row);
-        let own = self.is_own(version);
+        let own = self.is_own_version(version);
         let outcome = self.store.update(
             self.run,
             &self.snapshot,
@@ -362,10 +366,10 @@ impl Exec<'_> {
                 let new = new.unwrap_or_else(|| unreachable!("an update makes a version"));
                 let in_chain = !changes_index(table, &old, &row);
                 if in_chain {
-                    self.store.keep_chain(version, new);
+                    self.store.link_hot_chain(version, new);
                 }
                 let chain = in_chain.then_some(version);
-                self.index_row(table, &row, new, chain, &[], around)?;
+                self.insert_index_entries(table, &row, new, chain, &[], around)?;
                 if in_chain {
                     // No index entry is made on the server, so no key is checked.
                     self.rechecks.clear();
@@ -376,26 +380,28 @@ impl Exec<'_> {
                     self.queue_update(table, old, row, new, own);
                 } else {
                     self.queue_update(table, Row::clone(&old), Row::clone(&row), new, own);
-                    let columns = columns_set(set);
-                    self.after_row(table, Action::Update, &columns, Some(&old), Some(&row))?;
+                    let columns = assigned_columns(set);
+                    self.after_row(table, TriggerOp::Update, &columns, Some(&old), Some(&row))?;
                 }
-                Ok(Replaced::Done(new))
+                Ok(RowWriteResult::Done(new))
             }
-            WriteOutcome::Updated => self.newest(version, set_strength(table, set), "updated"),
-            WriteOutcome::Deleted => self.gone(),
+            WriteOutcome::Updated => {
+                self.lock_newest_version(version, lock_mode_for_assignments(table, set), "updated")
+            }
+            WriteOutcome::Deleted => self.concurrently_deleted(),
             WriteOutcome::SelfModified(cid) => self.modified_by_self(cid, "updated"),
-            WriteOutcome::Invisible => Ok(Replaced::Skip),
+            WriteOutcome::Invisible => Ok(RowWriteResult::Skip),
         }
     }
 
     /// The row was changed by a transaction that has committed: the newest version, locked.
-    fn newest(
+    fn lock_newest_version(
         &mut self,
         version: VersionId,
         strength: RowLock,
         verb: &str,
-    ) -> Result<Replaced, Stop> {
-        if self.keeps_snapshot() {
+    ) -> Result<RowWriteResult, Stop> {
+        if self.uses_transaction_snapshot() {
             return Err(errors::concurrent_update().into());
         }
         let outcome = self.store.lock_row(
@@ -407,38 +413,38 @@ impl Exec<'_> {
             Follow::RECHECK,
         )?;
         match outcome {
-            LockOutcome::LockedNewer(newer) => Ok(Replaced::Newer(newer)),
-            LockOutcome::Locked => Ok(Replaced::Newer(version)),
+            LockOutcome::LockedNewer(newer) => Ok(RowWriteResult::Newer(newer)),
+            LockOutcome::Locked => Ok(RowWriteResult::Newer(version)),
             LockOutcome::SelfModified(cid) => self.modified_by_self(cid, verb),
-            LockOutcome::Deleted => Ok(Replaced::Gone),
-            LockOutcome::Invisible => Ok(Replaced::Skip),
+            LockOutcome::Deleted => Ok(RowWriteResult::Deleted),
+            LockOutcome::Invisible => Ok(RowWriteResult::Skip),
             LockOutcome::Updated | LockOutcome::WouldBlock => {
                 unreachable!("a lock that follows and waits does neither")
             }
         }
     }
 
-    fn gone(&self) -> Result<Replaced, Stop> {
-        if self.keeps_snapshot() {
+    fn concurrently_deleted(&self) -> Result<RowWriteResult, Stop> {
+        if self.uses_transaction_snapshot() {
             return Err(errors::concurrent_delete().into());
         }
-        Ok(Replaced::Gone)
+        Ok(RowWriteResult::Deleted)
     }
 
-    fn modified_by_self(&self, cid: u32, verb: &str) -> Result<Replaced, Stop> {
+    fn modified_by_self(&self, cid: u32, verb: &str) -> Result<RowWriteResult, Stop> {
         // The same command reached the row twice: the second time does nothing.
         if cid == self.snapshot.cid {
-            return Ok(Replaced::Again);
+            return Ok(RowWriteResult::SelfModified);
         }
         Err(errors::modified_by_current_command(verb).into())
     }
 
     /// Checks the whole condition of a write again for one combination of rows.
-    pub(super) fn passes_again(
+    pub(super) fn recheck_write_predicate(
         &mut self,
         source: &Source,
         bound: &mut BoundRows,
-        around: Around<'_>,
+        around: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         let fixed = bound.clone();
         let mut passed = false;
@@ -446,7 +452,7 @@ impl Exec<'_> {
             bound.clear();
             bound.extend(again.iter().cloned());
             passed = true;
-            Ok(Flow::Enough)
+            Ok(Flow::Done)
         })?;
         Ok(passed)
     }
@@ -454,11 +460,11 @@ impl Exec<'_> {
     fn delete(
         &mut self,
         delete: &Delete,
-        around: Around<'_>,
+        around: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
         self.open_ctes(&delete.with, around);
-        self.before_statement(&delete.table, Action::Delete, &[])?;
+        self.before_statement(&delete.table, TriggerOp::Delete, &[])?;
         let target = &delete.source.range[0];
         let mut affected = 0;
         self.source(&delete.source, around, None, &mut |exec, bound| {
@@ -470,17 +476,17 @@ impl Exec<'_> {
                 let leaf = exec.leaf_of(&delete.table, target, version);
                 let before = leaf
                     .table
-                    .has_triggers(Timing::Before, true, Action::Delete);
+                    .has_triggers(Timing::Before, true, TriggerOp::Delete);
                 let outcome = if before {
                     exec.lock_for_trigger(version, RowLock::Update)?
                 } else {
-                    Replaced::Done(version)
+                    RowWriteResult::Done(version)
                 };
                 let outcome = match outcome {
-                    Replaced::Done(_) => {
+                    RowWriteResult::Done(_) => {
                         let old = Row::clone(exec.store.row(version));
                         if before && !exec.before_delete(&leaf.table, &old)? {
-                            return Ok(Flow::More);
+                            return Ok(Flow::Continue);
                         }
                         exec.remove(&leaf.table, version)?
                     }
@@ -488,37 +494,43 @@ impl Exec<'_> {
                 };
                 exec.trace_target(&delete.source, version, &outcome);
                 match outcome {
-                    Replaced::Done(_) => {
+                    RowWriteResult::Done(_) => {
                         affected += 1;
                         exec.returning(&delete.returning, &bound, around, sink)?;
-                        return Ok(Flow::More);
+                        return Ok(Flow::Continue);
                     }
-                    Replaced::Skip | Replaced::Gone | Replaced::Again => return Ok(Flow::More),
-                    Replaced::Newer(newer) => {
-                        bound[0] = exec.bind_at(target, newer);
-                        if !exec.passes_again(&delete.source, &mut bound, around)? {
-                            return Ok(Flow::More);
+                    RowWriteResult::Skip
+                    | RowWriteResult::Deleted
+                    | RowWriteResult::SelfModified => return Ok(Flow::Continue),
+                    RowWriteResult::Newer(newer) => {
+                        bound[0] = exec.bind_for_entry(target, newer);
+                        if !exec.recheck_write_predicate(&delete.source, &mut bound, around)? {
+                            return Ok(Flow::Continue);
                         }
                     }
                 }
             }
         })?;
-        self.after_statement(&delete.table, Action::Delete, &[]);
+        self.after_statement(&delete.table, TriggerOp::Delete, &[]);
         Ok(affected)
     }
 
     /// Deletes a version, with foreign-key events.
-    pub(super) fn remove(&mut self, table: &Table, version: VersionId) -> Result<Replaced, Stop> {
-        self.take_away(table, version, false)
+    pub(super) fn remove(
+        &mut self,
+        table: &Table,
+        version: VersionId,
+    ) -> Result<RowWriteResult, Stop> {
+        self.delete_version(table, version, false)
     }
 
     /// Deletes a version; `moving`: the row goes on in another partition.
-    fn take_away(
+    fn delete_version(
         &mut self,
         table: &Table,
         version: VersionId,
         moving: bool,
-    ) -> Result<Replaced, Stop> {
+    ) -> Result<RowWriteResult, Stop> {
         let old = Row::clone(self.store.row(version));
         let outcome = self
             .store
@@ -526,21 +538,21 @@ impl Exec<'_> {
         match outcome {
             WriteOutcome::Done(_) => {
                 self.queue_delete(table, Row::clone(&old), version, moving);
-                self.after_row(table, Action::Delete, &[], Some(&old), None)?;
-                Ok(Replaced::Done(version))
+                self.after_row(table, TriggerOp::Delete, &[], Some(&old), None)?;
+                Ok(RowWriteResult::Done(version))
             }
-            WriteOutcome::Updated => self.newest(version, RowLock::Update, "deleted"),
-            WriteOutcome::Deleted => self.gone(),
+            WriteOutcome::Updated => self.lock_newest_version(version, RowLock::Update, "deleted"),
+            WriteOutcome::Deleted => self.concurrently_deleted(),
             WriteOutcome::SelfModified(cid) => self.modified_by_self(cid, "deleted"),
-            WriteOutcome::Invisible => Ok(Replaced::Skip),
+            WriteOutcome::Invisible => Ok(RowWriteResult::Skip),
         }
     }
 
     fn returning(
         &mut self,
         returning: &Returning,
-        bound: &[Bound],
-        around: Around<'_>,
+        bound: &[BoundRow],
+        around: OuterScope<'_>,
         sink: RowSink<'_>,
     ) -> Result<(), Stop> {
         if returning.columns.is_empty() {
@@ -554,7 +566,7 @@ impl Exec<'_> {
 
 /// What came of writing a row.
 #[derive(Debug)]
-pub(super) enum Replaced {
+pub(super) enum RowWriteResult {
     /// Written; the new version (of a deleted row: the old one).
     Done(VersionId),
     /// This newer version is locked now: check again, and write that.
@@ -562,14 +574,14 @@ pub(super) enum Replaced {
     /// Not written, silently.
     Skip,
     /// Not written: somebody has deleted it.
-    Gone,
+    Deleted,
     /// Not written: the same command has done so before.
-    Again,
+    SelfModified,
 }
 
 /// The lock that is taken on a row before it is written again: by the columns that are assigned to,
 /// whatever their values.
-pub(super) fn set_strength(table: &Table, set: &[Assignment]) -> RowLock {
+pub(super) fn lock_mode_for_assignments(table: &Table, set: &[Assignment]) -> RowLock {
     if set.iter().any(|a| table.is_key_column(a.column)) {
         RowLock::Update
     } else {

@@ -3,21 +3,21 @@
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
-use super::queue::Place;
-use super::{LockMode, LockQueue, LockScope, Modes, Tag, WaitPolicy, WaitRecord};
+use super::queue::QueuePlacement;
+use super::{LockMode, LockModeSet, LockQueue, LockScope, Tag, WaitPolicy, WaitRecord};
 use crate::storage::object::name;
-use crate::{Entry, Object, Run, Stop, Store, Suspended, VersionId, Xid};
+use crate::{Entry, Object, StatementJournal, Stop, Store, Suspended, VersionId, Xid};
 use rowlock_engine::world::Slot;
 
 /// What came of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Request {
+pub(crate) enum LockRequestResult {
     /// It is held now.
     Granted,
     /// It is queued.
     Queued,
     /// It conflicts, and was not queued.
-    Refused,
+    NotAvailable,
     /// Queueing it would be a deadlock of two.
     Deadlock,
 }
@@ -41,7 +41,7 @@ impl Store {
     /// If the journal has something else here.
     pub fn lock(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         tag: Tag,
         mode: LockMode,
         scope: LockScope,
@@ -60,10 +60,10 @@ impl Store {
             }
             Some(other) => panic!("{other:?} is suspended where a lock is asked for"),
             None => match self.request_logged(run.session, tag, mode, scope, policy) {
-                Request::Granted => true,
-                Request::Refused => false,
-                Request::Queued => return Err(run.suspend(Suspended::Lock(tag, mode))),
-                Request::Deadlock => return Err(deadlock_error().into()),
+                LockRequestResult::Granted => true,
+                LockRequestResult::NotAvailable => false,
+                LockRequestResult::Queued => return Err(run.suspend(Suspended::Lock(tag, mode))),
+                LockRequestResult::Deadlock => return Err(deadlock_error().into()),
             },
         };
         run.record(Entry::Granted(granted));
@@ -80,7 +80,7 @@ impl Store {
         mode: LockMode,
         scope: LockScope,
         policy: WaitPolicy,
-    ) -> Request {
+    ) -> LockRequestResult {
         let is_logged = matches!(tag, Tag::Relation(_)) && mode == LockMode::AccessExclusive;
         if is_logged && !self.holds(session, tag, mode) {
             self.ensure_xid(session);
@@ -97,10 +97,10 @@ impl Store {
         scope: LockScope,
         policy: WaitPolicy,
         versions: [Option<VersionId>; 2],
-    ) -> Request {
+    ) -> LockRequestResult {
         let held = self.holds(session, tag, mode);
         if held && !matches!(tag, Tag::Advisory(_)) {
-            return Request::Granted;
+            return LockRequestResult::Granted;
         }
         let existing = self.world.find(tag.key());
         if existing.is_none() && tag.is_weak(mode) {
@@ -108,44 +108,44 @@ impl Store {
                 self.world.footprint.write(name::weak_lock(session, tag));
                 self.world.footprint.read(name::lock(tag));
             }
-            self.own(session, tag, mode, scope);
-            return Request::Granted;
+            self.record_held_lock(session, tag, mode, scope);
+            return LockRequestResult::Granted;
         }
         if self.world.footprint.is_on() {
             self.world.footprint.write(name::lock(tag));
         }
         if held {
-            self.own(session, tag, mode, scope);
-            return Request::Granted;
+            self.record_held_lock(session, tag, mode, scope);
+            return LockRequestResult::Granted;
         }
         let slot = existing.unwrap_or_else(|| self.create_queue(tag));
         let queue = self.queue(slot);
         if !queue.conflicts_with_waiters(mode) && !queue.conflicts_with_holders(session, mode) {
             self.queue_mut(slot).hold(session, mode);
-            self.own(session, tag, mode, scope);
-            self.leave_fast_path(session, tag, Modes::default().with(mode));
-            return Request::Granted;
+            self.record_held_lock(session, tag, mode, scope);
+            self.leave_fast_path(session, tag, LockModeSet::default().with(mode));
+            return LockRequestResult::Granted;
         }
         if policy != WaitPolicy::Block {
             self.drop_idle_queue(slot);
-            return Request::Refused;
+            return LockRequestResult::NotAvailable;
         }
-        match queue.place(session, mode) {
-            Place::Granted => {
+        match queue.find_placement(session, mode) {
+            QueuePlacement::Granted => {
                 self.queue_mut(slot).hold(session, mode);
-                self.own(session, tag, mode, scope);
-                self.leave_fast_path(session, tag, Modes::default().with(mode));
-                Request::Granted
+                self.record_held_lock(session, tag, mode, scope);
+                self.leave_fast_path(session, tag, LockModeSet::default().with(mode));
+                LockRequestResult::Granted
             }
-            Place::Deadlock(_) => {
+            QueuePlacement::Deadlock(_) => {
                 self.drop_idle_queue(slot);
-                Request::Deadlock
+                LockRequestResult::Deadlock
             }
-            Place::At(at) => {
+            QueuePlacement::At(at) => {
                 let waiter = super::Waiter { session, mode };
                 self.queue_mut(slot).waiters.insert(at, waiter);
                 self.start_wait(session, tag, mode, scope, versions);
-                Request::Queued
+                LockRequestResult::Queued
             }
         }
     }
@@ -172,7 +172,7 @@ impl Store {
             WaitPolicy::Block,
             versions,
         );
-        debug_assert_eq!(request, Request::Queued);
+        debug_assert_eq!(request, LockRequestResult::Queued);
         false
     }
 
@@ -186,7 +186,7 @@ impl Store {
             WaitPolicy::Block,
             [None; 2],
         );
-        debug_assert_eq!(request, Request::Queued);
+        debug_assert_eq!(request, LockRequestResult::Queued);
     }
 
     /// Whether the session has this lock in this mode.
@@ -202,7 +202,13 @@ impl Store {
 
     /// Lists a lock as the session's.
     #[inline]
-    pub(super) fn own(&mut self, session: SessionId, tag: Tag, mode: LockMode, scope: LockScope) {
+    pub(super) fn record_held_lock(
+        &mut self,
+        session: SessionId,
+        tag: Tag,
+        mode: LockMode,
+        scope: LockScope,
+    ) {
         let xact = self.xact_mut(session);
         match scope {
             LockScope::Session => xact.session_locks.push((tag, mode)),
@@ -260,7 +266,7 @@ impl Store {
     }
 
     /// A version is removed: those who wait must not look at it again.
-    pub(crate) fn forget_awaited(&mut self, version: VersionId) {
+    pub(crate) fn remove_version_from_waits(&mut self, version: VersionId) {
         if self.world.counters().waiting == 0 {
             return;
         }
@@ -290,8 +296,8 @@ impl Store {
             tag, mode, scope, ..
         } = *wait;
         if !matches!(tag, Tag::Transaction(_) | Tag::Virtual(_)) {
-            self.own(session, tag, mode, scope);
-            self.leave_fast_path(session, tag, Modes::default().with(mode));
+            self.record_held_lock(session, tag, mode, scope);
+            self.leave_fast_path(session, tag, LockModeSet::default().with(mode));
         }
     }
 
@@ -304,7 +310,7 @@ impl Store {
                     if self.world.footprint.is_on() {
                         self.world.footprint.read(name::weak_lock(session, tag));
                     }
-                    let modes = self.modes_listed(session, tag);
+                    let modes = self.held_modes(session, tag);
                     queue.set_held(session, modes);
                     self.leave_fast_path(session, tag, modes);
                 }

@@ -39,7 +39,7 @@ struct SoftEdge {
     tag: Tag,
 }
 
-struct Check<'a> {
+struct DeadlockSearch<'a> {
     store: &'a Store,
     start: SessionId,
     /// Soft edges that are reversed in the configuration being tried.
@@ -51,7 +51,7 @@ struct Check<'a> {
 }
 
 /// What one configuration shows.
-enum Trial {
+enum ConfigurationResult {
     Clean,
     Soft(Vec<SoftEdge>),
     Hard,
@@ -63,7 +63,7 @@ impl Store {
         if !self.is_waiting(session) {
             return DeadlockCheck::None;
         }
-        let mut check = Check {
+        let mut check = DeadlockSearch {
             store: self,
             start: session,
             reversed: Vec::new(),
@@ -112,13 +112,13 @@ impl Store {
     }
 }
 
-impl Check<'_> {
+impl DeadlockSearch<'_> {
     /// Looks for a set of reversals without cycles; `true` if there is none.
     fn recurse(&mut self) -> bool {
-        let edges = match self.trial() {
-            Trial::Hard => return true,
-            Trial::Clean => return false,
-            Trial::Soft(edges) => edges,
+        let edges = match self.test_configuration() {
+            ConfigurationResult::Hard => return true,
+            ConfigurationResult::Clean => return false,
+            ConfigurationResult::Soft(edges) => edges,
         };
         for edge in edges {
             self.reversed.push(edge);
@@ -132,9 +132,9 @@ impl Check<'_> {
 
     /// Tries the present set of reversals. Soft edges of the last cycle found are what can be
     /// reversed next; a cycle without soft edges ends the search.
-    fn trial(&mut self) -> Trial {
-        let Some(orders) = self.expand() else {
-            return Trial::Hard;
+    fn test_configuration(&mut self) -> ConfigurationResult {
+        let Some(orders) = self.expand_constraints() else {
+            return ConfigurationResult::Hard;
         };
         self.orders = orders;
         let mut soft = Vec::new();
@@ -144,13 +144,13 @@ impl Check<'_> {
         }
         starts.push(self.start);
         for start in starts {
-            let mut walk = Walk::default();
+            let mut walk = CycleSearch::default();
             if self.find_cycle(start, start, &mut walk) {
                 if walk.soft.is_empty() {
                     if start == self.start || self.hard.is_none() {
                         self.hard = Some(walk.cycle(start));
                     }
-                    return Trial::Hard;
+                    return ConfigurationResult::Hard;
                 }
                 if self.hard.is_none() && start == self.start {
                     self.hard = Some(walk.cycle(start));
@@ -159,14 +159,14 @@ impl Check<'_> {
             }
         }
         if soft.is_empty() {
-            Trial::Clean
+            ConfigurationResult::Clean
         } else {
-            Trial::Soft(soft)
+            ConfigurationResult::Soft(soft)
         }
     }
 
     /// Depth-first search for a cycle back to `start`.
-    fn find_cycle(&self, at: SessionId, start: SessionId, walk: &mut Walk) -> bool {
+    fn find_cycle(&self, at: SessionId, start: SessionId, walk: &mut CycleSearch) -> bool {
         if walk.visited.contains(&at) {
             return at == start && !walk.visited.is_empty() && walk.depth > 0;
         }
@@ -180,13 +180,16 @@ impl Check<'_> {
         let queue = self.store.queue(slot);
         let conflicting = conflicts(wait.mode);
         for (holder, modes) in &queue.holders {
-            if *holder != at && conflicting.meets(*modes) && self.step(at, *holder, start, walk) {
+            if *holder != at
+                && conflicting.intersects(*modes)
+                && self.step(at, *holder, start, walk)
+            {
                 return true;
             }
         }
-        for ahead in self.ahead(queue, at) {
-            let asks = queue.waiters.iter().find(|w| w.session == ahead);
-            let blocks = asks.is_some_and(|waiter| conflicting.has(waiter.mode));
+        for ahead in self.waiters_ahead(queue, at) {
+            let request = queue.waiters.iter().find(|w| w.session == ahead);
+            let blocks = request.is_some_and(|waiter| conflicting.contains(waiter.mode));
             if blocks && self.step(at, ahead, start, walk) {
                 walk.soft.push(SoftEdge {
                     waiter: at,
@@ -199,7 +202,13 @@ impl Check<'_> {
         false
     }
 
-    fn step(&self, from: SessionId, to: SessionId, start: SessionId, walk: &mut Walk) -> bool {
+    fn step(
+        &self,
+        from: SessionId,
+        to: SessionId,
+        start: SessionId,
+        walk: &mut CycleSearch,
+    ) -> bool {
         walk.depth += 1;
         let found = self.find_cycle(to, start, walk);
         walk.depth -= 1;
@@ -210,7 +219,7 @@ impl Check<'_> {
     }
 
     /// The waiters ahead of a session in the order that is being tried.
-    fn ahead(&self, queue: &LockQueue, session: SessionId) -> Vec<SessionId> {
+    fn waiters_ahead(&self, queue: &LockQueue, session: SessionId) -> Vec<SessionId> {
         let tried = self.orders.iter().find(|(tag, _)| *tag == queue.tag);
         let order: Vec<SessionId> = match tried {
             Some((_, order)) => order.clone(),
@@ -222,7 +231,7 @@ impl Check<'_> {
     /// The queue orders that follow from the reversals: for each queue concerned, the order that
     /// differs least from the present one, taking from the back those that nobody left must follow.
     /// `None` if the reversals contradict each other.
-    fn expand(&self) -> Option<Vec<(Tag, Vec<SessionId>)>> {
+    fn expand_constraints(&self) -> Option<Vec<(Tag, Vec<SessionId>)>> {
         let mut orders: Vec<(Tag, Vec<SessionId>)> = Vec::new();
         // The latest reversal first, so that queues are listed as they were found.
         for edge in self.reversed.iter().rev() {
@@ -230,16 +239,18 @@ impl Check<'_> {
                 continue;
             }
             let queue = self.store.queue(self.store.world.find(edge.tag.key())?);
-            let mut left: Vec<SessionId> = queue.waiters.iter().map(|w| w.session).collect();
+            let mut remaining: Vec<SessionId> = queue.waiters.iter().map(|w| w.session).collect();
             let mut order = Vec::new();
-            while !left.is_empty() {
+            while !remaining.is_empty() {
                 // The last waiter that need not precede anybody who is still left.
-                let at = (0..left.len()).rev().find(|at| {
+                let at = (0..remaining.len()).rev().find(|at| {
                     !self.reversed.iter().any(|e| {
-                        e.tag == edge.tag && e.waiter == left[*at] && left.contains(&e.blocker)
+                        e.tag == edge.tag
+                            && e.waiter == remaining[*at]
+                            && remaining.contains(&e.blocker)
                     })
                 })?;
-                order.push(left.remove(at));
+                order.push(remaining.remove(at));
             }
             order.reverse();
             orders.push((edge.tag, order));
@@ -250,7 +261,7 @@ impl Check<'_> {
 
 /// One depth-first search.
 #[derive(Default)]
-struct Walk {
+struct CycleSearch {
     visited: Vec<SessionId>,
     depth: usize,
     /// The cycle, backwards, without its last link.
@@ -258,7 +269,7 @@ struct Walk {
     soft: Vec<SoftEdge>,
 }
 
-impl Walk {
+impl CycleSearch {
     fn cycle(&self, start: SessionId) -> Vec<SessionId> {
         let mut cycle: Vec<SessionId> = self.path.iter().rev().copied().collect();
         if let Some(at) = cycle.iter().position(|s| *s == start) {

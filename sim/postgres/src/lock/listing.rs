@@ -10,23 +10,23 @@
 
 use rowlock_model::schedule::SessionId;
 
-use super::{LockMode, LockScope, Modes, Tag, WaitRecord};
+use super::{LockMode, LockModeSet, LockScope, Tag, WaitRecord};
 use crate::storage::object::{Key, name};
-use crate::txn::two_phase::is_seat;
+use crate::txn::two_phase::is_dummy_session;
 use crate::{Object, RelId, Store, Xid};
 
 /// How many relations a session can lock by its fast path.
-const FAST_RELATIONS: usize = 16;
+const FAST_PATH_SLOTS: usize = 16;
 
 /// The modes that the fast path takes.
-const WEAK: [LockMode; 3] = [
+const FAST_PATH_MODES: [LockMode; 3] = [
     LockMode::AccessShare,
     LockMode::RowShare,
     LockMode::RowExclusive,
 ];
 
 /// Tables and indexes of the whole server that `pg_stat_activity` reads.
-pub(crate) const SHARED: [(&str, u32); 6] = [
+pub(crate) const SHARED_RELATIONS: [(&str, u32); 6] = [
     ("pg_database", 1_262),
     ("pg_authid", 1_260),
     ("pg_database_datname_index", 2_671),
@@ -37,7 +37,7 @@ pub(crate) const SHARED: [(&str, u32); 6] = [
 
 /// Whether a relation belongs to the whole server, not to the database.
 pub(crate) fn is_shared(relation: RelId) -> bool {
-    SHARED.iter().any(|(_, id)| *id == relation.0)
+    SHARED_RELATIONS.iter().any(|(_, id)| *id == relation.0)
 }
 
 /// A row of `pg_locks`.
@@ -52,61 +52,64 @@ pub struct HeldLock {
     /// Held, or waited for.
     pub granted: bool,
     /// Held by the fast path.
-    pub fast: bool,
+    pub fast_path: bool,
 }
 
 impl Store {
     /// Some program looks at the server's views: from now on the store keeps what only they show, and
     /// it counts in the fingerprint. Not undone.
-    pub fn show_views(&mut self) {
-        if !self.has_viewers {
-            self.show_numbers();
-            self.has_viewers = true;
+    pub fn track_views(&mut self) {
+        if !self.tracks_views {
+            self.track_exact_ids();
+            self.tracks_views = true;
         }
     }
 
     /// 0: fingerprints know roles only; 1: transaction ids and places of rows count; 2: what the views
     /// show counts as well.
-    pub(crate) fn detail(&self) -> u64 {
-        u64::from(self.world.is_exact()) + u64::from(self.has_viewers)
+    pub(crate) fn fingerprint_detail(&self) -> u64 {
+        u64::from(self.world.is_exact()) + u64::from(self.tracks_views)
     }
 
     /// Whether anybody looks at the server's views.
     #[inline]
-    pub(crate) fn has_viewers(&self) -> bool {
-        self.has_viewers
+    pub(crate) fn tracks_views(&self) -> bool {
+        self.tracks_views
     }
 
     /// A step begins that may change what the views show, if anybody looks at them.
-    pub(crate) fn view_changes(&mut self) {
-        if self.has_viewers {
+    pub(crate) fn record_view_write(&mut self) {
+        if self.tracks_views {
             self.world.footprint.write(name::VIEWS);
         }
     }
 
     /// A step reads a view, or what a view would show.
-    pub(crate) fn view_is_read(&mut self) {
+    pub(crate) fn record_view_read(&mut self) {
         self.world.footprint.read(name::VIEWS);
     }
 
     /// Lists a lock that is granted in any case, for the views.
     #[inline]
-    pub(crate) fn note_lock(&mut self, session: SessionId, tag: Tag, mode: LockMode) {
-        if self.has_viewers && !self.holds(session, tag, mode) {
-            self.own(session, tag, mode, LockScope::Transaction);
+    pub(crate) fn record_lock_for_views(&mut self, session: SessionId, tag: Tag, mode: LockMode) {
+        if self.tracks_views && !self.holds(session, tag, mode) {
+            self.record_held_lock(session, tag, mode, LockScope::Transaction);
         }
     }
 
     /// Weak locks on a relation are in the common table from now on, because somebody has or wants a
     /// strong one; they stay there.
-    pub(super) fn leave_fast_path(&mut self, session: SessionId, tag: Tag, modes: Modes) {
-        if !self.has_viewers {
+    pub(super) fn leave_fast_path(&mut self, session: SessionId, tag: Tag, modes: LockModeSet) {
+        if !self.tracks_views {
             return;
         }
-        for mode in WEAK {
+        for mode in FAST_PATH_MODES {
             let lock = (tag, mode);
-            if modes.has(mode) && tag.is_weak(mode) && !self.xact(session).common.contains(&lock) {
-                self.xact_mut(session).common.push(lock);
+            if modes.contains(mode)
+                && tag.is_weak(mode)
+                && !self.xact(session).main_table_locks.contains(&lock)
+            {
+                self.xact_mut(session).main_table_locks.push(lock);
             }
         }
     }
@@ -115,16 +118,16 @@ impl Store {
     /// [`read_locks`](Self::read_locks).
     pub fn locks(&self) -> Vec<HeldLock> {
         let mut fast = Vec::new();
-        let mut common = Vec::new();
+        let mut main_table = Vec::new();
         // A session that connects later has an earlier place.
-        let mut everybody: Vec<SessionId> = self.sessions().collect();
-        everybody.reverse();
-        for session in everybody {
-            self.list_session(session, &mut fast, &mut common);
+        let mut sessions: Vec<SessionId> = self.sessions().collect();
+        sessions.reverse();
+        for session in sessions {
+            self.list_session(session, &mut fast, &mut main_table);
         }
-        common.sort_unstable();
-        common.dedup();
-        fast.append(&mut common);
+        main_table.sort_unstable();
+        main_table.dedup();
+        fast.append(&mut main_table);
         fast
     }
 
@@ -132,7 +135,7 @@ impl Store {
         &self,
         session: SessionId,
         fast: &mut Vec<HeldLock>,
-        common: &mut Vec<HeldLock>,
+        main_table: &mut Vec<HeldLock>,
     ) {
         let xact = self.xact(session);
         let row = |tag, mode, fast| HeldLock {
@@ -140,50 +143,50 @@ impl Store {
             session,
             mode,
             granted: true,
-            fast,
+            fast_path: fast,
         };
         // The places of the fast path are filled from the last to the first.
-        let mut places: Vec<(RelId, Vec<LockMode>)> = Vec::new();
-        for (tag, mode) in self.spelled_out(session) {
-            let place = match tag {
+        let mut slots: Vec<(RelId, Vec<LockMode>)> = Vec::new();
+        for (tag, mode) in self.expanded_locks(session) {
+            let fast_slot = match tag {
                 Tag::Relation(rel)
-                    if !is_seat(session)
+                    if !is_dummy_session(session)
                         && tag.is_weak(mode)
                         && !is_shared(rel)
-                        && !xact.common.contains(&(tag, mode)) =>
+                        && !xact.main_table_locks.contains(&(tag, mode)) =>
                 {
-                    match places.iter().position(|(held, _)| *held == rel) {
-                        None if places.len() < FAST_RELATIONS => {
-                            places.push((rel, Vec::new()));
-                            Some(places.len() - 1)
+                    match slots.iter().position(|(held, _)| *held == rel) {
+                        None if slots.len() < FAST_PATH_SLOTS => {
+                            slots.push((rel, Vec::new()));
+                            Some(slots.len() - 1)
                         }
-                        place => place,
+                        fast_slot => fast_slot,
                     }
                 }
                 _ => None,
             };
-            match place {
-                Some(at) => places[at].1.push(mode),
-                None => common.push(row(tag, mode, false)),
+            match fast_slot {
+                Some(at) => slots[at].1.push(mode),
+                None => main_table.push(row(tag, mode, false)),
             }
         }
-        for (rel, mut modes) in places.into_iter().rev() {
+        for (rel, mut modes) in slots.into_iter().rev() {
             modes.sort_unstable();
             modes.dedup();
             let rows = modes.into_iter();
             fast.extend(rows.map(|mode| row(Tag::Relation(rel), mode, true)));
         }
-        common.extend(self.awaited(session));
-        if xact.is_open() && !is_seat(session) {
+        main_table.extend(self.awaited_lock(session));
+        if xact.is_open() && !is_dummy_session(session) {
             let tag = Tag::Virtual(session);
             let is_awaited = self.world.find(tag.key()).is_some();
-            let to = if is_awaited { common } else { &mut *fast };
+            let to = if is_awaited { main_table } else { &mut *fast };
             to.push(row(tag, LockMode::Exclusive, !is_awaited));
         }
     }
 
     /// The locks that a session holds, with those of indexes one by one.
-    fn spelled_out(&self, session: SessionId) -> Vec<(Tag, LockMode)> {
+    fn expanded_locks(&self, session: SessionId) -> Vec<(Tag, LockMode)> {
         let xact = self.xact(session);
         let mut all = Vec::new();
         for level in &xact.levels {
@@ -202,11 +205,11 @@ impl Store {
                 all.extend(own.map(|xid| (Tag::Transaction(*xid), LockMode::Exclusive)));
             }
         }
-        if !is_seat(session)
-            && let Some(flight) = &self.session(session).flight
+        if !is_dummy_session(session)
+            && let Some(flight) = &self.session(session).pending
         {
             // An INSERT locks indexes for itself only.
-            for table in &flight.opened {
+            for table in &flight.insert_targets {
                 let indexes = self.indexes_of(*table).into_iter();
                 all.extend(indexes.map(|index| (Tag::Relation(index), LockMode::RowExclusive)));
             }
@@ -216,13 +219,13 @@ impl Store {
     }
 
     /// What a session waits for, as a row of `pg_locks`.
-    pub(crate) fn awaited(&self, session: SessionId) -> Option<HeldLock> {
+    pub(crate) fn awaited_lock(&self, session: SessionId) -> Option<HeldLock> {
         let WaitRecord {
             tag, mode, granted, ..
         } = self.xact(session).wait?;
         let tag = match tag {
             // Who waited for a savepoint that was released waits for its parent.
-            Tag::Transaction(xid) => Tag::Transaction(self.present_xid(xid)),
+            Tag::Transaction(xid) => Tag::Transaction(self.locked_xid(xid)),
             tag => tag,
         };
         (!granted).then_some(HeldLock {
@@ -230,12 +233,12 @@ impl Store {
             session,
             mode,
             granted: false,
-            fast: false,
+            fast_path: false,
         })
     }
 
     /// The transaction id under which a transaction, or the parent of a released savepoint, is locked.
-    fn present_xid(&self, xid: Xid) -> Xid {
+    fn locked_xid(&self, xid: Xid) -> Xid {
         let owner = self.xid_owner(xid);
         let level = owner.and_then(|o| self.xact(o.session).levels.get(usize::from(o.level)));
         match level {

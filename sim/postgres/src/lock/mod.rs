@@ -19,10 +19,10 @@ use std::hash::Hash;
 
 use rowlock_model::schedule::SessionId;
 
-pub(super) use self::acquire::{Request, deadlock_error};
+pub(super) use self::acquire::{LockRequestResult, deadlock_error};
 pub use self::deadlock::{Deadlock, DeadlockCheck};
 pub use self::listing::HeldLock;
-pub(super) use self::listing::{SHARED, is_shared};
+pub(super) use self::listing::{SHARED_RELATIONS, is_shared};
 pub use self::queue::{LockQueue, Waiter};
 use crate::{Key, Object, RelId, Store, VersionId, Xid};
 use rowlock_engine::world::{Digest, World};
@@ -30,22 +30,22 @@ pub use rowlock_sql_postgres::parse::control::TableLockMode as LockMode;
 
 /// A set of modes, one bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Modes(pub u16);
+pub struct LockModeSet(pub u16);
 
-impl Modes {
+impl LockModeSet {
     /// Adds a mode.
     #[must_use]
-    pub fn with(self, mode: LockMode) -> Modes {
-        Modes(self.0 | 1 << mode as u16)
+    pub fn with(self, mode: LockMode) -> LockModeSet {
+        LockModeSet(self.0 | 1 << mode as u16)
     }
 
     /// Whether a mode is in it.
-    pub fn has(self, mode: LockMode) -> bool {
+    pub fn contains(self, mode: LockMode) -> bool {
         self.0 & 1 << mode as u16 != 0
     }
 
     /// Whether any mode is in both.
-    pub fn meets(self, other: Modes) -> bool {
+    pub fn intersects(self, other: LockModeSet) -> bool {
         self.0 & other.0 != 0
     }
 
@@ -56,7 +56,7 @@ impl Modes {
 }
 
 /// The modes that conflict with `mode` (manual, table 13.2).
-pub fn conflicts(mode: LockMode) -> Modes {
+pub fn conflicts(mode: LockMode) -> LockModeSet {
     use LockMode as M;
     let all = [
         M::AccessShare,
@@ -85,7 +85,7 @@ pub fn conflicts(mode: LockMode) -> Modes {
         M::AccessExclusive => &all[..],
     };
     list.iter()
-        .fold(Modes::default(), |set, mode| set.with(*mode))
+        .fold(LockModeSet::default(), |set, mode| set.with(*mode))
 }
 
 /// The name of a mode as `pg_locks` and error details spell it.

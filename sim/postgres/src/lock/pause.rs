@@ -9,7 +9,7 @@
 
 use rowlock_model::schedule::SessionId;
 
-use crate::{Run, Snapshot, Stop, Store, Suspended, VersionId};
+use crate::{Snapshot, StatementJournal, Stop, Store, Suspended, VersionId};
 
 impl Store {
     /// Whether statements pause before row locks.
@@ -23,7 +23,7 @@ impl Store {
     /// [`Stop::Wait`]: it pauses. The next run goes on from here.
     pub(crate) fn pause_before(
         &self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         snapshot: &Snapshot,
         version: VersionId,
     ) -> Result<(), Stop> {

@@ -4,7 +4,7 @@ use std::hash::Hash;
 
 use rowlock_model::schedule::SessionId;
 
-use super::{LockMode, Modes, Tag, conflicts};
+use super::{LockMode, LockModeSet, Tag, conflicts};
 use crate::Object;
 use rowlock_engine::world::{Digest, World};
 
@@ -23,14 +23,14 @@ pub struct LockQueue {
     /// On what.
     pub tag: Tag,
     /// Who holds it, by session, each once with all modes.
-    pub holders: Vec<(SessionId, Modes)>,
+    pub holders: Vec<(SessionId, LockModeSet)>,
     /// Who waits, first in line first.
     pub waiters: Vec<Waiter>,
 }
 
 /// Where a request that conflicts goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum QueuePlacement {
     /// Nowhere: it goes before waiters and conflicts with nothing there, so it is granted.
     Granted,
     /// Into the queue, at this position.
@@ -51,7 +51,7 @@ impl LockQueue {
     pub(crate) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         self.tag.digest(world, digest);
         // Summed up: holders are kept by session, and that order does not count.
-        let one = |holder: &(SessionId, Modes)| {
+        let one = |holder: &(SessionId, LockModeSet)| {
             let mut digest = Digest::new(101);
             holder.hash(&mut digest);
             digest.finish128()
@@ -61,9 +61,9 @@ impl LockQueue {
     }
 
     /// What a session holds.
-    pub fn held_by(&self, session: SessionId) -> Modes {
+    pub fn held_by(&self, session: SessionId) -> LockModeSet {
         let found = self.holders.iter().find(|(holder, _)| *holder == session);
-        found.map_or(Modes::default(), |(_, modes)| *modes)
+        found.map_or(LockModeSet::default(), |(_, modes)| *modes)
     }
 
     /// Whether another session holds a mode that conflicts.
@@ -71,7 +71,7 @@ impl LockQueue {
         let conflicting = conflicts(mode);
         self.holders
             .iter()
-            .any(|(holder, modes)| *holder != session && conflicting.meets(*modes))
+            .any(|(holder, modes)| *holder != session && conflicting.intersects(*modes))
     }
 
     /// Whether any waiter asks for a mode that conflicts.
@@ -79,7 +79,7 @@ impl LockQueue {
         let conflicting = conflicts(mode);
         self.waiters
             .iter()
-            .any(|waiter| conflicting.has(waiter.mode))
+            .any(|waiter| conflicting.contains(waiter.mode))
     }
 
     /// Adds a mode to what a session holds.
@@ -88,12 +88,12 @@ impl LockQueue {
             Ok(at) => self.holders[at].1 = self.holders[at].1.with(mode),
             Err(at) => self
                 .holders
-                .insert(at, (session, Modes::default().with(mode))),
+                .insert(at, (session, LockModeSet::default().with(mode))),
         }
     }
 
     /// Sets what a session holds.
-    pub(crate) fn set_held(&mut self, session: SessionId, modes: Modes) {
+    pub(crate) fn set_held(&mut self, session: SessionId, modes: LockModeSet) {
         match self.holders.binary_search_by_key(&session, |(s, _)| *s) {
             Ok(at) if modes.is_empty() => {
                 self.holders.remove(at);
@@ -106,36 +106,37 @@ impl LockQueue {
 
     /// Finds the place of a request that conflicts: at the end, unless somebody in the queue waits
     /// for what the session holds already; then before the first of these.
-    pub(super) fn place(&self, session: SessionId, mode: LockMode) -> Place {
-        let mine = self.held_by(session);
-        let wanted = conflicts(mode);
-        let mut ahead = Modes::default();
-        if !mine.is_empty() {
+    pub(super) fn find_placement(&self, session: SessionId, mode: LockMode) -> QueuePlacement {
+        let held = self.held_by(session);
+        let conflicting = conflicts(mode);
+        let mut ahead = LockModeSet::default();
+        if !held.is_empty() {
             for (at, waiter) in self.waiters.iter().enumerate() {
-                if conflicts(waiter.mode).meets(mine) {
-                    if wanted.meets(self.held_by(waiter.session)) {
-                        return Place::Deadlock(*waiter);
+                if conflicts(waiter.mode).intersects(held) {
+                    if conflicting.intersects(self.held_by(waiter.session)) {
+                        return QueuePlacement::Deadlock(*waiter);
                     }
-                    if !wanted.meets(ahead) && !self.conflicts_with_holders(session, mode) {
-                        return Place::Granted;
+                    if !conflicting.intersects(ahead) && !self.conflicts_with_holders(session, mode)
+                    {
+                        return QueuePlacement::Granted;
                     }
-                    return Place::At(at);
+                    return QueuePlacement::At(at);
                 }
                 ahead = ahead.with(waiter.mode);
             }
         }
-        Place::At(self.waiters.len())
+        QueuePlacement::At(self.waiters.len())
     }
 
     /// Takes those out of the queue that can be granted now: whoever conflicts neither with holders
     /// nor with a waiter before it that has to go on sleeping.
     pub(super) fn wake(&mut self) -> Vec<Waiter> {
         let mut granted = Vec::new();
-        let mut ahead = Modes::default();
+        let mut ahead = LockModeSet::default();
         let mut at = 0;
         while at < self.waiters.len() {
             let waiter = self.waiters[at];
-            let blocked = conflicts(waiter.mode).meets(ahead)
+            let blocked = conflicts(waiter.mode).intersects(ahead)
                 || self.conflicts_with_holders(waiter.session, waiter.mode);
             if blocked {
                 ahead = ahead.with(waiter.mode);
@@ -161,11 +162,11 @@ impl LockQueue {
         let hard = self
             .holders
             .iter()
-            .filter(|(holder, modes)| *holder != session && conflicting.meets(*modes))
+            .filter(|(holder, modes)| *holder != session && conflicting.intersects(*modes))
             .map(|(holder, _)| *holder);
         let soft = self.waiters[..at]
             .iter()
-            .filter(|waiter| conflicting.has(waiter.mode))
+            .filter(|waiter| conflicting.contains(waiter.mode))
             .map(|waiter| waiter.session);
         let mut all: Vec<SessionId> = hard.chain(soft).collect();
         all.sort_unstable();
@@ -175,7 +176,7 @@ impl LockQueue {
 
     /// Whether the object can go: nobody waits, and what is held is listed elsewhere.
     pub(super) fn is_idle(&self) -> bool {
-        let weak = Modes(0b111);
+        let weak = LockModeSet(0b111);
         self.waiters.is_empty()
             && match self.tag {
                 Tag::Transaction(_) | Tag::Virtual(_) => true,

@@ -2,7 +2,7 @@
 
 use rowlock_model::schedule::SessionId;
 
-use super::{LockMode, Modes, Tag};
+use super::{LockMode, LockModeSet, Tag};
 use crate::storage::object::name;
 use crate::{Store, Xid};
 
@@ -14,7 +14,7 @@ impl Store {
             return false;
         };
         locks.remove(at);
-        self.released(session, tag);
+        self.on_lock_released(session, tag);
         true
     }
 
@@ -22,7 +22,7 @@ impl Store {
     pub fn unlock_all(&mut self, session: SessionId) {
         let locks = std::mem::take(&mut self.xact_mut(session).session_locks);
         for (tag, _) in locks {
-            self.released(session, tag);
+            self.on_lock_released(session, tag);
         }
     }
 
@@ -34,12 +34,12 @@ impl Store {
                 break;
             }
         }
-        self.released(session, tag);
+        self.on_lock_released(session, tag);
     }
 
     /// After the list of a session's locks has lost one on `tag`: brings the queue up to date, and
     /// grants what can be granted.
-    pub(crate) fn released(&mut self, session: SessionId, tag: Tag) {
+    pub(crate) fn on_lock_released(&mut self, session: SessionId, tag: Tag) {
         let Some(slot) = self.world.find(tag.key()) else {
             if self.world.footprint.is_on() {
                 self.world.footprint.write(name::weak_lock(session, tag));
@@ -49,7 +49,7 @@ impl Store {
         if self.world.footprint.is_on() {
             self.world.footprint.write(name::lock(tag));
         }
-        let modes = self.modes_listed(session, tag);
+        let modes = self.held_modes(session, tag);
         if self.queue(slot).held_by(session) == modes {
             return;
         }
@@ -60,7 +60,7 @@ impl Store {
     /// A transaction id has ended: everybody who waits for it goes on.
     pub(crate) fn xid_ended(&mut self, xid: Xid) {
         let tag = Tag::Transaction(xid);
-        self.number_handed_out();
+        self.record_id_change();
         if self.world.footprint.is_on() {
             self.world.footprint.write(name::lock(tag));
         }
@@ -120,12 +120,12 @@ impl Store {
     }
 
     /// The modes in which a session's lists have a lock.
-    pub(crate) fn modes_listed(&self, session: SessionId, tag: Tag) -> Modes {
+    pub(crate) fn held_modes(&self, session: SessionId, tag: Tag) -> LockModeSet {
         let xact = self.xact(session);
         let levels = xact.levels.iter().flat_map(|level| &level.locks);
         levels
             .chain(&xact.session_locks)
             .filter(|(listed, _)| *listed == tag)
-            .fold(Modes::default(), |modes, (_, mode)| modes.with(*mode))
+            .fold(LockModeSet::default(), |modes, (_, mode)| modes.with(*mode))
     }
 }

@@ -3,7 +3,7 @@
 use rowlock_model::schedule::SessionId;
 
 use super::{AdvisoryKey, Tag, WaitRecord};
-use crate::txn::two_phase::is_seat;
+use crate::txn::two_phase::is_dummy_session;
 use crate::{Object, RelId, Store};
 use rowlock_engine::database::Wait;
 
@@ -14,7 +14,7 @@ impl Store {
         let waits = self.sessions().filter_map(|session| {
             let wait = self.xact(session).wait?;
             let mut blockers = self.blockers(session);
-            blockers.retain(|blocker| !is_seat(*blocker));
+            blockers.retain(|blocker| !is_dummy_session(*blocker));
             Some(Wait {
                 session,
                 blockers,
@@ -62,11 +62,11 @@ impl Store {
             Tag::Relation(rel) => format!("relation {}", relation(rel)),
             Tag::Indexes(rel) => format!("the indexes of {}", relation(rel)),
             Tag::Tuple(rel, version) => {
-                let item = Store::place_in_order(&self.world, version) + 1;
+                let item = Store::heap_rank(&self.world, version) + 1;
                 format!("row {} (0,{item})", relation(rel))
             }
             Tag::Transaction(xid) => match Store::xid_owner_in(&self.world, xid) {
-                Some(owner) if is_seat(owner.session) => "prepared transaction".to_owned(),
+                Some(owner) if is_dummy_session(owner.session) => "prepared transaction".to_owned(),
                 Some(owner) => format!("transaction of session {}", owner.session.0),
                 None => "transaction that has ended".to_owned(),
             },
@@ -78,7 +78,7 @@ impl Store {
 
     /// All sessions that were ever opened, ascending, then those who stand for prepared transactions.
     pub fn sessions(&self) -> impl Iterator<Item = SessionId> + use<> {
-        self.server().everybody()
+        self.server().all_sessions()
     }
 
     /// Every lock queue, in no canonical order; for reports.

@@ -13,11 +13,13 @@ use std::hash::Hash;
 use rowlock_model::schedule::SessionId;
 use smallvec::SmallVec;
 
-use super::{LockMode, LockScope, Request, Tag, WaitPolicy, deadlock_error};
+use super::{LockMode, LockRequestResult, LockScope, Tag, WaitPolicy, deadlock_error};
 use crate::errors;
 use crate::storage::object::name;
-use crate::storage::version::{Birth, Hold, Version};
-use crate::{Entry, Holder, Object, Run, Snapshot, Stop, Store, Suspended, VersionId, Xid};
+use crate::storage::version::{Creation, Hold, Version};
+use crate::{
+    Entry, Holder, Object, Snapshot, StatementJournal, Stop, Store, Suspended, VersionId, Xid,
+};
 use rowlock_engine::world::{Digest, World};
 
 /// The four strengths, weakest first.
@@ -63,7 +65,7 @@ pub struct Follow {
     pub to_newest: bool,
     /// Lock newer versions along with the old one (`SELECT .. FOR ..`, foreign-key checks; not the
     /// re-locking after a write conflict, triggers or `ON CONFLICT`).
-    pub newer_too: bool,
+    pub lock_newer_versions: bool,
 }
 
 impl Follow {
@@ -71,20 +73,20 @@ impl Follow {
     pub fn select(read_committed: bool) -> Follow {
         Follow {
             to_newest: read_committed,
-            newer_too: true,
+            lock_newer_versions: true,
         }
     }
 
     /// For locking the newest version after [`WriteOutcome::Updated`](crate::WriteOutcome::Updated).
     pub const RECHECK: Follow = Follow {
         to_newest: true,
-        newer_too: false,
+        lock_newer_versions: false,
     };
 
     /// For the version given and nothing else (`ON CONFLICT DO UPDATE`).
     pub const NONE: Follow = Follow {
         to_newest: false,
-        newer_too: false,
+        lock_newer_versions: false,
     };
 }
 
@@ -122,7 +124,7 @@ impl LockOutcome {
 
 /// What the newest state of a version means for a command that wants to lock or change it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum TupleStatus {
     /// Free.
     Free,
     /// Made by a later command of the own transaction, or ended by an earlier one.
@@ -139,13 +141,13 @@ pub(crate) enum Standing {
 
 /// Where [`Store::lock_row`] stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Stage {
+enum LockStage {
     /// Look at the version.
-    Look,
+    Examine,
     /// Wait for those who hold the version, one after the other.
-    Holders(SmallVec<[Xid; 2]>),
+    WaitForHolders(SmallVec<[Xid; 2]>),
     /// Lock this newer version along.
-    Newer(VersionId),
+    LockNewer(VersionId),
     /// Fetch this version, the next in the chain.
     Fetch(VersionId),
 }
@@ -153,13 +155,13 @@ enum Stage {
 /// The position of [`Store::lock_row`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowLockState {
-    stage: Stage,
+    stage: LockStage,
     /// The version to be locked.
     at: VersionId,
     /// It is not the one that was asked for.
     traversed: bool,
     /// The first look at this version is over.
-    looked: bool,
+    examined: bool,
     /// The queue of this version is held.
     queued: bool,
     /// Do not queue: a lock on the row is held already.
@@ -173,10 +175,10 @@ pub struct RowLockState {
 impl RowLockState {
     fn new(at: VersionId) -> RowLockState {
         RowLockState {
-            stage: Stage::Look,
+            stage: LockStage::Examine,
             at,
             traversed: false,
-            looked: false,
+            examined: false,
             queued: false,
             skip_queue: false,
             newer: false,
@@ -187,24 +189,24 @@ impl RowLockState {
     pub(crate) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         std::mem::discriminant(&self.stage).hash(digest);
         match &self.stage {
-            Stage::Look => {}
-            Stage::Holders(xids) => {
+            LockStage::Examine => {}
+            LockStage::WaitForHolders(xids) => {
                 for xid in xids {
                     Store::xid_owner_in(world, *xid).hash(digest);
                 }
             }
-            Stage::Newer(version) | Stage::Fetch(version) => {
+            LockStage::LockNewer(version) | LockStage::Fetch(version) => {
                 digest.word(Store::rank(world, *version));
             }
         }
         digest.word(Store::rank(world, self.at));
-        (self.traversed, self.looked, self.queued, self.newer).hash(digest);
+        (self.traversed, self.examined, self.queued, self.newer).hash(digest);
         (self.skip_queue, self.newer_done).hash(digest);
     }
 }
 
 /// What one call asks for.
-struct Wanted {
+struct RowLockRequest {
     session: SessionId,
     cid: u32,
     strength: RowLock,
@@ -213,8 +215,8 @@ struct Wanted {
 }
 
 /// What one step of the machine leads to.
-enum Next {
-    Go,
+enum Transition {
+    Continue,
     Wait,
     Done(LockOutcome),
     Deadlock,
@@ -232,7 +234,7 @@ impl Store {
     /// If the journal has something else here.
     pub fn lock_row(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         snapshot: &Snapshot,
         version: VersionId,
         strength: RowLock,
@@ -247,7 +249,7 @@ impl Store {
         }
         let mut state = match run.take_suspended()? {
             None => {
-                if follow.newer_too {
+                if follow.lock_newer_versions {
                     self.pause_before(run, snapshot, version)?;
                 }
                 RowLockState::new(version)
@@ -255,18 +257,18 @@ impl Store {
             Some(Suspended::Pause(_)) => RowLockState::new(version),
             Some(Suspended::RowLock(mut state)) => {
                 let wait = self.finish_wait(run.session);
-                if let Stage::Newer(newer) = state.stage
+                if let LockStage::LockNewer(newer) = state.stage
                     && !wait.versions.contains(&Some(newer))
                 {
                     // Its maker was rolled back.
                     state.newer_done = true;
-                    state.stage = Stage::Look;
+                    state.stage = LockStage::Examine;
                 }
                 state
             }
             Some(other) => panic!("{other:?} is suspended where a row lock is asked for"),
         };
-        let wanted = Wanted {
+        let req = RowLockRequest {
             session: run.session,
             cid: snapshot.cid,
             strength,
@@ -274,13 +276,13 @@ impl Store {
             follow,
         };
         loop {
-            match self.step(&mut state, &wanted) {
-                Next::Go => {}
-                Next::Wait => return Err(run.suspend(Suspended::RowLock(state))),
-                Next::Deadlock => return Err(deadlock_error().into()),
-                Next::Moved => return Err(errors::moved_to_another_partition().into()),
-                Next::Done(outcome) => {
-                    self.leave_queue(&mut state, &wanted);
+            match self.row_lock_step(&mut state, &req) {
+                Transition::Continue => {}
+                Transition::Wait => return Err(run.suspend(Suspended::RowLock(state))),
+                Transition::Deadlock => return Err(deadlock_error().into()),
+                Transition::Moved => return Err(errors::moved_to_another_partition().into()),
+                Transition::Done(outcome) => {
+                    self.leave_queue(&mut state, &req);
                     run.record(Entry::Lock(outcome));
                     return Ok(outcome);
                 }
@@ -288,208 +290,229 @@ impl Store {
         }
     }
 
-    fn step(&mut self, state: &mut RowLockState, wanted: &Wanted) -> Next {
+    fn row_lock_step(&mut self, state: &mut RowLockState, req: &RowLockRequest) -> Transition {
         match &mut state.stage {
-            Stage::Look => self.look(state, wanted),
-            Stage::Holders(xids) => {
+            LockStage::Examine => self.examine_version(state, req),
+            LockStage::WaitForHolders(xids) => {
                 if xids.is_empty() {
                     let newer = self.version(state.at).next.filter(|_| state.newer);
                     state.newer = false;
-                    state.stage = newer.map_or(Stage::Look, Stage::Newer);
-                    return Next::Go;
+                    state.stage = newer.map_or(LockStage::Examine, LockStage::LockNewer);
+                    return Transition::Continue;
                 }
                 let xid = xids.remove(0);
-                match self.wait_for_xid(wanted.session, xid, [Some(state.at), None]) {
-                    true => Next::Go,
-                    false => Next::Wait,
+                match self.wait_for_xid(req.session, xid, [Some(state.at), None]) {
+                    true => Transition::Continue,
+                    false => Transition::Wait,
                 }
             }
-            Stage::Newer(version) => {
+            LockStage::LockNewer(version) => {
                 let version = *version;
-                self.lock_newer(state, wanted, version)
+                self.lock_newer(state, req, version)
             }
-            Stage::Fetch(version) => {
+            LockStage::Fetch(version) => {
                 let version = *version;
-                self.fetch(state, wanted, version)
+                self.fetch_next_version(state, req, version)
             }
         }
     }
 
     /// Looks at the version that is to be locked, and locks it if nobody is in the way.
-    fn look(&mut self, state: &mut RowLockState, wanted: &Wanted) -> Next {
-        let session = wanted.session;
+    fn examine_version(&mut self, state: &mut RowLockState, req: &RowLockRequest) -> Transition {
+        let session = req.session;
         self.read_row_lock(state.at);
-        let standing = self.standing(session, wanted.cid, state.at);
-        match standing {
-            Standing::Invisible => return Next::Done(LockOutcome::Invisible),
-            Standing::SelfModified(cid) => return Next::Done(LockOutcome::SelfModified(cid)),
-            Standing::Free => return self.locked(state, wanted),
-            Standing::Held | Standing::Updated | Standing::Deleted => {}
+        let status = self.tuple_status(session, req.cid, state.at);
+        match status {
+            TupleStatus::Invisible => return Transition::Done(LockOutcome::Invisible),
+            TupleStatus::SelfModified(cid) => {
+                return Transition::Done(LockOutcome::SelfModified(cid));
+            }
+            TupleStatus::Free => return self.grant_row_lock(state, req),
+            TupleStatus::Held | TupleStatus::Updated | TupleStatus::Deleted => {}
         }
-        if !std::mem::replace(&mut state.looked, true) {
+        if !std::mem::replace(&mut state.examined, true) {
             let version = self.version(state.at);
             let is_mine = |holder: &&Holder| holder.owner.session == session;
             let mine = version.holders.iter().filter(is_mine);
             match mine.map(|holder| holder.hold.strength()).max() {
-                Some(held) if held >= wanted.strength => return Next::Done(state.outcome()),
+                Some(held) if held >= req.strength => return Transition::Done(state.outcome()),
                 Some(_) => state.skip_queue = true,
                 None => {}
             }
         }
         let version = self.version(state.at);
-        let ended = version.death.map(|death| death.strength);
-        let waits_for = self.conflicting(state.at, session, wanted.strength);
+        let ended = version.deletion.map(|death| death.strength);
+        let waits_for = self.conflicting_xids(state.at, session, req.strength);
         let must_wait = !waits_for.is_empty();
-        if !must_wait && !ended.is_some_and(|ended| ended.conflicts(wanted.strength)) {
+        if !must_wait && !ended.is_some_and(|ended| ended.conflicts(req.strength)) {
             // Only a KEY SHARE lock passes by an update, that of no key.
-            let is_updated = ended.is_some() || version.ender().is_some();
+            let is_updated = ended.is_some() || version.pending_modifier().is_some();
             if let Some(newer) = version.next
                 && is_updated
-                && wanted.follow.newer_too
+                && req.follow.lock_newer_versions
                 && !state.newer_done
             {
-                state.stage = Stage::Newer(newer);
-                return Next::Go;
+                state.stage = LockStage::LockNewer(newer);
+                return Transition::Continue;
             }
-            return self.locked(state, wanted);
+            return self.grant_row_lock(state, req);
         }
         if !must_wait {
-            return self.ended(state, wanted);
+            return self.handle_modified_version(state, req);
         }
-        let newer = version.next.is_some() && wanted.follow.newer_too;
-        self.queue_for(state, wanted, waits_for, newer)
+        let newer = version.next.is_some() && req.follow.lock_newer_versions;
+        self.queue_for_row_lock(state, req, waits_for, newer)
     }
 
     /// Joins the queue of the version, and at its head waits for the holders. Who must not wait is
     /// refused, whether there is a queue or not.
-    fn queue_for(
+    fn queue_for_row_lock(
         &mut self,
         state: &mut RowLockState,
-        wanted: &Wanted,
+        req: &RowLockRequest,
         waits_for: SmallVec<[Xid; 2]>,
         newer: bool,
-    ) -> Next {
-        if wanted.policy != WaitPolicy::Block {
-            return Next::Done(LockOutcome::WouldBlock);
+    ) -> Transition {
+        if req.policy != WaitPolicy::Block {
+            return Transition::Done(LockOutcome::WouldBlock);
         }
         if !state.queued && !state.skip_queue {
             let tag = Tag::Tuple(self.version(state.at).table, state.at);
             let request = self.request(
-                wanted.session,
+                req.session,
                 tag,
-                wanted.strength.queue_mode(),
+                req.strength.queue_mode(),
                 LockScope::Transaction,
-                wanted.policy,
+                req.policy,
                 [Some(state.at), None],
             );
             match request {
-                Request::Granted => state.queued = true,
-                Request::Refused => return Next::Done(LockOutcome::WouldBlock),
-                Request::Deadlock => return Next::Deadlock,
-                Request::Queued => {
+                LockRequestResult::Granted => state.queued = true,
+                LockRequestResult::NotAvailable => {
+                    return Transition::Done(LockOutcome::WouldBlock);
+                }
+                LockRequestResult::Deadlock => return Transition::Deadlock,
+                LockRequestResult::Queued => {
                     // Granted, it holds the queue, and looks again.
                     state.queued = true;
-                    return Next::Wait;
+                    return Transition::Wait;
                 }
             }
         }
         state.newer = newer;
-        state.stage = Stage::Holders(waits_for);
-        Next::Go
+        state.stage = LockStage::WaitForHolders(waits_for);
+        Transition::Continue
     }
 
     /// Takes the lock on the version.
-    fn locked(&mut self, state: &RowLockState, wanted: &Wanted) -> Next {
-        self.hold(wanted.session, state.at, Hold::Lock(wanted.strength));
-        Next::Done(state.outcome())
+    fn grant_row_lock(&mut self, state: &RowLockState, req: &RowLockRequest) -> Transition {
+        self.add_row_holder(req.session, state.at, Hold::Lock(req.strength));
+        Transition::Done(state.outcome())
     }
 
     /// The version has ended in a way that matters: reports it, or follows the chain.
-    fn ended(&mut self, state: &mut RowLockState, wanted: &Wanted) -> Next {
+    fn handle_modified_version(
+        &mut self,
+        state: &mut RowLockState,
+        req: &RowLockRequest,
+    ) -> Transition {
         let version = self.version(state.at);
-        let updated = match (version.death, version.ender()) {
+        let updated = match (version.deletion, version.pending_modifier()) {
             (Some(death), _) => death.updated,
-            (None, ender) => matches!(
-                ender.map(|e| e.hold),
+            (None, modifier) => matches!(
+                modifier.map(|e| e.hold),
                 Some(Hold::Update(..) | Hold::Move(_))
             ),
         };
-        let moved = match (version.death, version.ender()) {
+        let moved = match (version.deletion, version.pending_modifier()) {
             (Some(death), _) => death.moved,
-            (None, ender) => matches!(ender.map(|e| e.hold), Some(Hold::Move(_))),
+            (None, modifier) => matches!(modifier.map(|e| e.hold), Some(Hold::Move(_))),
         };
         let next = version.next;
         if !updated {
-            return Next::Done(LockOutcome::Deleted);
+            return Transition::Done(LockOutcome::Deleted);
         }
-        if !wanted.follow.to_newest {
-            return Next::Done(LockOutcome::Updated);
+        if !req.follow.to_newest {
+            return Transition::Done(LockOutcome::Updated);
         }
-        self.leave_queue(state, wanted);
+        self.leave_queue(state, req);
         match next {
             Some(next) => {
-                state.stage = Stage::Fetch(next);
-                Next::Go
+                state.stage = LockStage::Fetch(next);
+                Transition::Continue
             }
-            None if moved => Next::Moved,
-            None => Next::Done(LockOutcome::Deleted),
+            None if moved => Transition::Moved,
+            None => Transition::Done(LockOutcome::Deleted),
         }
     }
 
     /// Looks at the next version in the chain: waits for an update of it in progress, passes by if
     /// it has ended, else goes on to lock it.
-    fn fetch(&mut self, state: &mut RowLockState, wanted: &Wanted, id: VersionId) -> Next {
+    fn fetch_next_version(
+        &mut self,
+        state: &mut RowLockState,
+        req: &RowLockRequest,
+        id: VersionId,
+    ) -> Transition {
         self.read_row_lock(id);
         let version = self.version(id);
-        if let Some(ender) = version.ender().filter(|_| version.death.is_none()) {
-            if ender.owner.session != wanted.session {
-                if wanted.policy != WaitPolicy::Block {
-                    return Next::Done(LockOutcome::WouldBlock);
+        if let Some(modifier) = version
+            .pending_modifier()
+            .filter(|_| version.deletion.is_none())
+        {
+            if modifier.owner.session != req.session {
+                if req.policy != WaitPolicy::Block {
+                    return Transition::Done(LockOutcome::WouldBlock);
                 }
-                let xid = ender.xid;
-                return match self.wait_for_xid(wanted.session, xid, [Some(id), None]) {
-                    true => Next::Go,
-                    false => Next::Wait,
+                let xid = modifier.xid;
+                return match self.wait_for_xid(req.session, xid, [Some(id), None]) {
+                    true => Transition::Continue,
+                    false => Transition::Wait,
                 };
             }
-            return match (ender.hold, version.next) {
+            return match (modifier.hold, version.next) {
                 (Hold::Update(..), Some(next)) => {
-                    state.stage = Stage::Fetch(next);
-                    Next::Go
+                    state.stage = LockStage::Fetch(next);
+                    Transition::Continue
                 }
-                _ => Next::Done(LockOutcome::Deleted),
+                _ => Transition::Done(LockOutcome::Deleted),
             };
         }
-        if let Some(death) = version.death {
+        if let Some(death) = version.deletion {
             return match version.next.filter(|_| death.updated) {
                 Some(next) => {
-                    state.stage = Stage::Fetch(next);
-                    Next::Go
+                    state.stage = LockStage::Fetch(next);
+                    Transition::Continue
                 }
-                None if death.moved => Next::Moved,
-                None => Next::Done(LockOutcome::Deleted),
+                None if death.moved => Transition::Moved,
+                None => Transition::Done(LockOutcome::Deleted),
             };
         }
-        if let Birth::Running { owner, cid } = version.birth
-            && owner.session == wanted.session
-            && cid >= wanted.cid
+        if let Creation::InProgress { owner, cid } = version.creation
+            && owner.session == req.session
+            && cid >= req.cid
         {
-            return Next::Done(LockOutcome::SelfModified(cid));
+            return Transition::Done(LockOutcome::SelfModified(cid));
         }
         *state = RowLockState {
             traversed: true,
             ..RowLockState::new(id)
         };
-        Next::Go
+        Transition::Continue
     }
 
     /// Locks a newer version along with the one asked for. Waits whatever the policy is, and without
     /// a queue.
-    fn lock_newer(&mut self, state: &mut RowLockState, wanted: &Wanted, id: VersionId) -> Next {
-        let session = wanted.session;
+    fn lock_newer(
+        &mut self,
+        state: &mut RowLockState,
+        req: &RowLockRequest,
+        id: VersionId,
+    ) -> Transition {
+        let session = req.session;
         self.read_row_lock(id);
         let version = self.version(id);
-        let conflicts = |h: &Holder| h.hold.strength().conflicts(wanted.strength);
+        let conflicts = |h: &Holder| h.hold.strength().conflicts(req.strength);
         let mut is_mine = false;
         let mut waits_for = None;
         for holder in &version.holders {
@@ -503,39 +526,39 @@ impl Store {
             }
         }
         let next = version.next;
-        let death = version.death;
+        let death = version.deletion;
         if let Some(xid) = waits_for {
             return match self.wait_for_xid(session, xid, [Some(state.at), Some(id)]) {
-                true => Next::Go,
-                false => Next::Wait,
+                true => Transition::Continue,
+                false => Transition::Wait,
             };
         }
         if !is_mine {
-            if death.is_some_and(|death| death.strength.conflicts(wanted.strength)) {
-                return self.ended(state, wanted);
+            if death.is_some_and(|death| death.strength.conflicts(req.strength)) {
+                return self.handle_modified_version(state, req);
             }
-            self.hold(session, id, Hold::Lock(wanted.strength));
+            self.add_row_holder(session, id, Hold::Lock(req.strength));
         }
         match next {
-            Some(next) => state.stage = Stage::Newer(next),
+            Some(next) => state.stage = LockStage::LockNewer(next),
             None => {
                 state.newer_done = true;
-                state.stage = Stage::Look;
+                state.stage = LockStage::Examine;
             }
         }
-        Next::Go
+        Transition::Continue
     }
 
-    fn leave_queue(&mut self, state: &mut RowLockState, wanted: &Wanted) {
+    fn leave_queue(&mut self, state: &mut RowLockState, req: &RowLockRequest) {
         if std::mem::replace(&mut state.queued, false) {
             let tag = Tag::Tuple(self.version(state.at).table, state.at);
-            self.release_early(wanted.session, tag, wanted.strength.queue_mode());
+            self.release_early(req.session, tag, req.strength.queue_mode());
         }
     }
 
     /// The transaction ids of other sessions whose hold on a version conflicts with a strength, in
     /// the order in which one waits for them.
-    pub(crate) fn conflicting(
+    pub(crate) fn conflicting_xids(
         &self,
         version: VersionId,
         session: SessionId,
@@ -549,36 +572,41 @@ impl Store {
     }
 
     /// What the newest state of a version means for the session's command `cid`.
-    pub(crate) fn standing(&self, session: SessionId, cid: u32, id: VersionId) -> Standing {
+    pub(crate) fn tuple_status(&self, session: SessionId, cid: u32, id: VersionId) -> TupleStatus {
         let version = self.version(id);
-        if let Birth::Running { owner, cid: made } = version.birth
+        if let Creation::InProgress { owner, cid: made } = version.creation
             && (owner.session != session || made >= cid)
         {
-            return Standing::Invisible;
+            return TupleStatus::Invisible;
         }
-        if let Some(ender) = version.ender()
-            && ender.owner.session == session
+        if let Some(modifier) = version.pending_modifier()
+            && modifier.owner.session == session
         {
-            return match ender.hold.command() {
-                Some(ended) if ended >= cid => Standing::SelfModified(ended),
-                _ => Standing::Invisible,
+            return match modifier.hold.command() {
+                Some(ended) if ended >= cid => TupleStatus::SelfModified(ended),
+                _ => TupleStatus::Invisible,
             };
         }
         if !version.holders.is_empty() {
-            return Standing::Held;
+            return TupleStatus::Held;
         }
-        match version.death {
-            None => Standing::Free,
-            Some(death) if death.updated => Standing::Updated,
-            Some(_) => Standing::Deleted,
+        match version.deletion {
+            None => TupleStatus::Free,
+            Some(death) if death.updated => TupleStatus::Updated,
+            Some(_) => TupleStatus::Deleted,
         }
     }
 
     /// Records a hold of the session's innermost level in a version; gives that version.
-    pub(crate) fn hold(&mut self, session: SessionId, id: VersionId, hold: Hold) -> &mut Version {
+    pub(crate) fn add_row_holder(
+        &mut self,
+        session: SessionId,
+        id: VersionId,
+        hold: Hold,
+    ) -> &mut Version {
         let xid = self.ensure_xid(session);
-        let owner = self.note_touched(session, id);
-        self.note_xmax(id, xid, hold);
+        let owner = self.record_touched(session, id);
+        self.record_xmax(id, xid, hold);
         if self.world.footprint.is_on() {
             let version = self.version(id);
             let name = name::row_lock(version.table, version.position);

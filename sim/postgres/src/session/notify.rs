@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 
-use super::state::Block;
+use super::state::BlockState;
 use crate::storage::object::name;
 use crate::{Object, SessionState, Store};
 use rowlock_engine::world::{Digest, World};
@@ -31,7 +31,7 @@ pub struct Message {
 
 /// A change of what a session listens to, made at its commit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Action {
+pub(crate) enum ListenAction {
     /// `LISTEN`.
     Listen(Arc<str>),
     /// `UNLISTEN`.
@@ -42,11 +42,11 @@ pub(crate) enum Action {
 
 /// What a session has to do with notifications.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Notifying {
+pub(crate) struct NotifyState {
     /// The channels that it listens to, ascending.
     channels: Vec<Arc<str>>,
     /// It is in the list of listeners.
-    listens: bool,
+    is_listener: bool,
     /// It has been in that list: from then on `UNLISTEN` is something to be done.
     has_listened: bool,
     /// What was said since it took its messages last.
@@ -54,66 +54,66 @@ pub(crate) struct Notifying {
     /// How far in the queue it has read.
     position: u64,
     /// Changes to be made at the commit, with the nesting levels that asked for them.
-    actions: Vec<(u8, Action)>,
+    actions: Vec<(u8, ListenAction)>,
     /// What the open transaction says, with the nesting level that said it.
-    said: Vec<(u8, Arc<str>, Arc<str>)>,
+    pending_notifications: Vec<(u8, Arc<str>, Arc<str>)>,
 }
 
 /// The size of a page of the queue, in bytes.
-const PAGE: u64 = 8192;
+const QUEUE_PAGE_SIZE: u64 = 8192;
 /// What an entry takes beside its two texts, each of which ends with a zero byte.
 const ENTRY_HEADER: u64 = 16;
 /// How many pages the queue may have.
-const MOST_PAGES: f64 = 1_048_576.0;
+const MAX_QUEUE_PAGES: f64 = 1_048_576.0;
 
 /// The end of the queue after one more entry. An entry lies on one page.
 fn queue_end(end: u64, channel: &str, payload: &str) -> u64 {
     let size = |texts: u64| (ENTRY_HEADER + texts + 2).div_ceil(4) * 4;
-    let next_page = |at: u64| at.div_ceil(PAGE) * PAGE;
-    let mine = size((channel.len() + payload.len()) as u64);
-    let start = if end % PAGE + mine > PAGE {
+    let next_page = |at: u64| at.div_ceil(QUEUE_PAGE_SIZE) * QUEUE_PAGE_SIZE;
+    let own = size((channel.len() + payload.len()) as u64);
+    let start = if end % QUEUE_PAGE_SIZE + own > QUEUE_PAGE_SIZE {
         next_page(end)
     } else {
         end
     };
-    let end = start + mine;
+    let end = start + own;
     // A page without room for the smallest entry is full.
-    if end % PAGE + size(0) > PAGE {
+    if end % QUEUE_PAGE_SIZE + size(0) > QUEUE_PAGE_SIZE {
         next_page(end)
     } else {
         end
     }
 }
 
-impl Notifying {
+impl NotifyState {
     /// Whether the open transaction has anything to say or to change.
     pub(crate) fn is_pending(&self) -> bool {
-        !self.actions.is_empty() || !self.said.is_empty()
+        !self.actions.is_empty() || !self.pending_notifications.is_empty()
     }
 
     pub(crate) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         if !self.has_listened && !self.is_pending() {
             return;
         }
-        (&self.channels, self.listens, self.has_listened).hash(digest);
-        (&self.inbox, &self.actions, &self.said).hash(digest);
+        (&self.channels, self.is_listener, self.has_listened).hash(digest);
+        (&self.inbox, &self.actions, &self.pending_notifications).hash(digest);
         if world.is_exact() {
             let end = world.counters().notified;
-            digest.write_u64(end / PAGE - self.position / PAGE);
+            digest.write_u64(end / QUEUE_PAGE_SIZE - self.position / QUEUE_PAGE_SIZE);
         }
     }
 }
 
 impl SessionState {
     /// Whether it is between two transactions, so that messages can be sent to it.
-    fn can_hear(&self) -> bool {
-        self.block == Block::Idle && self.transaction.is_none() && self.flight.is_none()
+    fn can_receive_notifications(&self) -> bool {
+        self.block == BlockState::Idle && self.transaction.is_none() && self.pending.is_none()
     }
 }
 
 impl Store {
-    fn notifying_mut(&mut self, session: SessionId) -> &mut Notifying {
-        Rc::make_mut(&mut self.session_mut(session).notifying)
+    fn notify_state_mut(&mut self, session: SessionId) -> &mut NotifyState {
+        Rc::make_mut(&mut self.session_mut(session).notify)
     }
 
     fn level(&self, session: SessionId) -> u8 {
@@ -121,83 +121,93 @@ impl Store {
     }
 
     /// `LISTEN`, `UNLISTEN` in the open transaction.
-    pub(crate) fn ask_to_listen(&mut self, session: SessionId, action: Action) {
+    pub(crate) fn queue_listen_action(&mut self, session: SessionId, action: ListenAction) {
         let level = self.level(session);
-        let mine = &self.session(session).notifying;
-        let is_listen = matches!(action, Action::Listen(_));
+        let own = &self.session(session).notify;
+        let is_listen = matches!(action, ListenAction::Listen(_));
         // Who cannot be listening has nothing to end.
-        if is_listen || !mine.actions.is_empty() || mine.has_listened {
-            self.notifying_mut(session).actions.push((level, action));
+        if is_listen || !own.actions.is_empty() || own.has_listened {
+            self.notify_state_mut(session).actions.push((level, action));
         }
     }
 
     /// `NOTIFY` in the open transaction.
     pub(crate) fn notify(&mut self, session: SessionId, channel: &str, payload: &str) {
         let level = self.level(session);
-        let mine = &self.session(session).notifying;
+        let own = &self.session(session).notify;
         let same = |(l, c, p): &(u8, Arc<str>, Arc<str>)| {
             *l == level && &**c == channel && &**p == payload
         };
-        if !mine.said.iter().any(same) {
-            let said = (level, channel.into(), payload.into());
-            self.notifying_mut(session).said.push(said);
+        if !own.pending_notifications.iter().any(same) {
+            let pending = (level, channel.into(), payload.into());
+            self.notify_state_mut(session)
+                .pending_notifications
+                .push(pending);
         }
     }
 
     /// A savepoint at `level` is released into its parent.
-    pub(crate) fn release_notifying(&mut self, session: SessionId, level: u8) {
-        if !self.session(session).notifying.is_pending() {
+    pub(crate) fn release_notify_level(&mut self, session: SessionId, level: u8) {
+        if !self.session(session).notify.is_pending() {
             return;
         }
-        let mine = self.notifying_mut(session);
-        for (at, _) in &mut mine.actions {
+        let own = self.notify_state_mut(session);
+        for (at, _) in &mut own.actions {
             *at = (*at).min(level - 1);
         }
         let mut kept: Vec<(u8, Arc<str>, Arc<str>)> = Vec::new();
-        for (at, channel, payload) in std::mem::take(&mut mine.said) {
-            let said = (at.min(level - 1), channel, payload);
-            if !kept.contains(&said) {
-                kept.push(said);
+        for (at, channel, payload) in std::mem::take(&mut own.pending_notifications) {
+            let pending = (at.min(level - 1), channel, payload);
+            if !kept.contains(&pending) {
+                kept.push(pending);
             }
         }
-        mine.said = kept;
+        own.pending_notifications = kept;
     }
 
     /// What was said and asked for at `level` and deeper is not.
-    pub(crate) fn forget_notifying(&mut self, session: SessionId, level: u8) {
-        if self.session(session).notifying.is_pending() {
-            let mine = self.notifying_mut(session);
-            mine.actions.retain(|(at, _)| *at < level);
-            mine.said.retain(|(at, ..)| *at < level);
+    pub(crate) fn rollback_notify_level(&mut self, session: SessionId, level: u8) {
+        if self.session(session).notify.is_pending() {
+            let own = self.notify_state_mut(session);
+            own.actions.retain(|(at, _)| *at < level);
+            own.pending_notifications.retain(|(at, ..)| *at < level);
         }
     }
 
     /// At a commit: what the transaction says goes out, and it listens to what it asked for.
-    pub(crate) fn commit_notifying(&mut self, session: SessionId) {
-        if !self.session(session).notifying.is_pending() {
+    pub(crate) fn commit_notifications(&mut self, session: SessionId) {
+        if !self.session(session).notify.is_pending() {
             return;
         }
         self.world.footprint.write(name::NOTIFICATIONS);
-        while self.level(session) > 0 && !self.session(session).notifying.said.is_empty() {
+        while self.level(session) > 0
+            && !self
+                .session(session)
+                .notify
+                .pending_notifications
+                .is_empty()
+        {
             // Equal messages of savepoints and their parents are one.
-            let deepest = self.session(session).notifying.said.iter();
+            let deepest = self.session(session).notify.pending_notifications.iter();
             match deepest.map(|(level, ..)| *level).max() {
-                Some(level) if level > 0 => self.release_notifying(session, level),
+                Some(level) if level > 0 => self.release_notify_level(session, level),
                 _ => break,
             }
         }
         let end = self.world.counters().notified;
-        let mine = self.notifying_mut(session);
-        let actions = std::mem::take(&mut mine.actions);
-        let said = std::mem::take(&mut mine.said);
-        let joins = actions.iter().any(|(_, a)| matches!(a, Action::Listen(_)));
-        if joins && !mine.listens {
-            mine.listens = true;
-            mine.has_listened = true;
-            mine.position = end;
+        let own = self.notify_state_mut(session);
+        let actions = std::mem::take(&mut own.actions);
+        let pending = std::mem::take(&mut own.pending_notifications);
+        let joins = actions
+            .iter()
+            .any(|(_, a)| matches!(a, ListenAction::Listen(_)));
+        if joins && !own.is_listener {
+            own.is_listener = true;
+            own.has_listened = true;
+            own.position = end;
             self.server_mut().listeners.push(session);
         }
-        for (_, channel, payload) in said {
+        for (_, channel, payload) in pending {
             let counters = self.world.counters_mut();
             counters.notified = queue_end(counters.notified, &channel, &payload);
             let message = Message {
@@ -206,61 +216,61 @@ impl Store {
                 from: session,
             };
             for listener in self.server().listeners.clone() {
-                let inbox = &mut self.notifying_mut(listener).inbox;
+                let inbox = &mut self.notify_state_mut(listener).inbox;
                 inbox.push(message.clone());
             }
         }
-        let mine = self.notifying_mut(session);
+        let own = self.notify_state_mut(session);
         for (_, action) in actions {
             match action {
-                Action::Listen(channel) => {
-                    if let Err(at) = mine.channels.binary_search(&channel) {
-                        mine.channels.insert(at, channel);
+                ListenAction::Listen(channel) => {
+                    if let Err(at) = own.channels.binary_search(&channel) {
+                        own.channels.insert(at, channel);
                     }
                 }
-                Action::Unlisten(channel) => mine.channels.retain(|c| *c != channel),
-                Action::UnlistenAll => mine.channels.clear(),
+                ListenAction::Unlisten(channel) => own.channels.retain(|c| *c != channel),
+                ListenAction::UnlistenAll => own.channels.clear(),
             }
         }
-        if mine.listens && mine.channels.is_empty() {
+        if own.is_listener && own.channels.is_empty() {
             self.stop_listening(session);
         }
     }
 
     /// The session listens to nothing any more.
     pub(crate) fn stop_listening(&mut self, session: SessionId) {
-        if !self.session(session).notifying.listens {
+        if !self.session(session).notify.is_listener {
             return;
         }
         self.world.footprint.write(name::NOTIFICATIONS);
-        let mine = self.notifying_mut(session);
-        mine.listens = false;
-        mine.channels.clear();
-        mine.inbox.clear();
+        let own = self.notify_state_mut(session);
+        own.is_listener = false;
+        own.channels.clear();
+        own.inbox.clear();
         self.server_mut()
             .listeners
             .retain(|other| *other != session);
     }
 
     /// The messages that can be sent now, each with the session that hears it.
-    pub(crate) fn hear(&mut self) -> Vec<(SessionId, Message)> {
-        let mut heard = Vec::new();
+    pub(crate) fn take_deliverable_notifications(&mut self) -> Vec<(SessionId, Message)> {
+        let mut delivered = Vec::new();
         let end = self.world.counters().notified;
         for listener in self.server().listeners.clone() {
             let state = self.session(listener);
-            if state.notifying.inbox.is_empty() || !state.can_hear() {
+            if state.notify.inbox.is_empty() || !state.can_receive_notifications() {
                 continue;
             }
             self.world.footprint.write(name::NOTIFICATIONS);
-            let mine = self.notifying_mut(listener);
-            mine.position = end;
-            for message in std::mem::take(&mut mine.inbox) {
-                if mine.channels.binary_search(&message.channel).is_ok() {
-                    heard.push((listener, message));
+            let own = self.notify_state_mut(listener);
+            own.position = end;
+            for message in std::mem::take(&mut own.inbox) {
+                if own.channels.binary_search(&message.channel).is_ok() {
+                    delivered.push((listener, message));
                 }
             }
         }
-        heard
+        delivered
     }
 
     /// Whether anybody listens.
@@ -272,7 +282,7 @@ impl Store {
     /// A step of a session has ended: if it listens, others' messages depend on where it stands.
     #[inline]
     pub(crate) fn record_listening(&mut self, session: SessionId) {
-        if self.session(session).notifying.listens {
+        if self.session(session).notify.is_listener {
             self.world.footprint.write(name::NOTIFICATIONS);
         }
     }
@@ -283,10 +293,10 @@ impl Store {
         let end = self.world.counters().notified;
         let listeners = self.server().listeners.iter();
         let start = listeners
-            .map(|session| self.session(*session).notifying.position)
+            .map(|session| self.session(*session).notify.position)
             .min()
             .unwrap_or(end);
-        (end / PAGE - start / PAGE) as f64 / MOST_PAGES
+        (end / QUEUE_PAGE_SIZE - start / QUEUE_PAGE_SIZE) as f64 / MAX_QUEUE_PAGES
     }
 }
 
@@ -295,7 +305,7 @@ mod tests {
     use super::queue_end;
 
     #[test]
-    fn an_entry_lies_on_one_page() {
+    fn entries_do_not_span_pages() {
         assert_eq!(queue_end(0, "c1", ""), 20);
         assert_eq!(queue_end(0, "c1", "a"), 24);
         assert_eq!(queue_end(8172, "c1", ""), 8192);

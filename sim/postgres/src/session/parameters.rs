@@ -72,7 +72,7 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
 ];
 
 /// Other parameters that the server has.
-const NOT_MODELLED: &[&str] = &[
+const NOT_MODELED: &[&str] = &[
     "allow_in_place_tablespaces",
     "allow_system_table_mods",
     "archive_cleanup_command",
@@ -322,6 +322,6 @@ pub(crate) fn default_of(name: &str) -> Option<&'static str> {
 }
 
 /// Whether the server has a parameter that is not modelled.
-pub(crate) fn is_real(name: &str) -> bool {
-    NOT_MODELLED.contains(&name)
+pub(crate) fn is_unmodeled(name: &str) -> bool {
+    NOT_MODELED.contains(&name)
 }

@@ -3,25 +3,25 @@
 use std::sync::Arc;
 
 use rowlock_engine::database::StatementId;
-use rowlock_model::Reply;
+use rowlock_model::QueryResult;
 
 /// Of one statement no more replies than this are numbered: they are compared one by one.
-const MOST_OF_ONE: usize = 8;
+const MAX_RESULTS_PER_STATEMENT: usize = 8;
 
 /// The first replies that each statement has given. They are no part of the state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Replies {
-    all: Vec<Reply>,
+pub(crate) struct ResultInterner {
+    all: Vec<QueryResult>,
     /// Places in `all`, by statement.
-    given: Vec<Vec<u32>>,
+    by_statement: Vec<Vec<u32>>,
 }
 
-impl Replies {
+impl ResultInterner {
     /// The number of a reply, unless its statement has given too many others.
     #[inline]
-    pub(crate) fn number(&mut self, statement: StatementId, reply: &Reply) -> Option<u32> {
+    pub(crate) fn intern(&mut self, statement: StatementId, reply: &QueryResult) -> Option<u32> {
         let at = statement.0 as usize;
-        let given = self.given.get(at).map_or(&[][..], Vec::as_slice);
+        let given = self.by_statement.get(at).map_or(&[][..], Vec::as_slice);
         let known = given
             .iter()
             .find(|number| is_same(self.get(**number), reply));
@@ -29,32 +29,32 @@ impl Replies {
     }
 
     #[cold]
-    fn add(&mut self, at: usize, reply: &Reply) -> Option<u32> {
-        if self.given.len() <= at {
-            self.given.resize(at + 1, Vec::new());
+    fn add(&mut self, at: usize, reply: &QueryResult) -> Option<u32> {
+        if self.by_statement.len() <= at {
+            self.by_statement.resize(at + 1, Vec::new());
         }
-        if self.given[at].len() == MOST_OF_ONE {
+        if self.by_statement[at].len() == MAX_RESULTS_PER_STATEMENT {
             return None;
         }
         let number = self.all.len() as u32;
         self.all.push(reply.clone());
-        self.given[at].push(number);
+        self.by_statement[at].push(number);
         Some(number)
     }
 
     /// The reply that has this number.
-    pub(crate) fn get(&self, number: u32) -> &Reply {
+    pub(crate) fn get(&self, number: u32) -> &QueryResult {
         &self.all[number as usize]
     }
 }
 
 /// As `==`, without reading what both share: most parts of a reply are those of its plan.
 #[inline]
-fn is_same(known: &Reply, reply: &Reply) -> bool {
+fn is_same(known: &QueryResult, reply: &QueryResult) -> bool {
     fn same<T: PartialEq + ?Sized>(a: &Arc<T>, b: &Arc<T>) -> bool {
         Arc::ptr_eq(a, b) || a == b
     }
-    let Reply {
+    let QueryResult {
         columns,
         rows,
         affected,
@@ -75,8 +75,8 @@ mod tests {
     use super::*;
 
     /// Replies of which each differs from the first in one part. They share no memory with those of another call.
-    fn replies() -> [Reply; 6] {
-        let mut replies = [(); 6].map(|()| Reply::tag("SELECT"));
+    fn replies() -> [QueryResult; 6] {
+        let mut replies = [(); 6].map(|()| QueryResult::tag("SELECT"));
         replies[1].tag = "UPDATE".into();
         replies[2].affected = 1;
         replies[3].rows = [[Value::Null].into()].into();
@@ -94,25 +94,25 @@ mod tests {
     }
 
     #[test]
-    fn equal_replies_have_one_number_and_no_others() {
-        let mut known = Replies::default();
+    fn only_equal_results_share_a_number() {
+        let mut known = ResultInterner::default();
         for _ in 0..2 {
             for (number, reply) in (0..).zip(replies()) {
-                assert_eq!(known.number(StatementId(3), &reply), Some(number));
+                assert_eq!(known.intern(StatementId(3), &reply), Some(number));
                 assert_eq!(*known.get(number), reply);
             }
         }
     }
 
     #[test]
-    fn a_statement_with_many_replies_takes_no_numbers_from_others() {
-        let mut known = Replies::default();
-        let reply = |affected| Reply {
+    fn result_limit_is_per_statement() {
+        let mut known = ResultInterner::default();
+        let reply = |affected| QueryResult {
             affected,
-            ..Reply::default()
+            ..QueryResult::default()
         };
-        let numbered = (0..100).filter_map(|n| known.number(StatementId(0), &reply(n)));
-        assert_eq!(numbered.count(), MOST_OF_ONE);
-        assert!(known.number(StatementId(1), &reply(99)).is_some());
+        let numbered = (0..100).filter_map(|n| known.intern(StatementId(0), &reply(n)));
+        assert_eq!(numbered.count(), MAX_RESULTS_PER_STATEMENT);
+        assert!(known.intern(StatementId(1), &reply(99)).is_some());
     }
 }

@@ -179,11 +179,11 @@ impl Settings {
         let name = name.to_ascii_lowercase();
         if let Some(timeout) = self.timeout(&name) {
             let lowest = i64::from(name == "deadlock_timeout");
-            *timeout = milliseconds(&name, value, lowest)?;
+            *timeout = parse_milliseconds(&name, value, lowest)?;
             return Ok(());
         }
         if let Some(switch) = self.switch(&name) {
-            *switch = boolean(&name, value)?;
+            *switch = parse_bool(&name, value)?;
             return Ok(());
         }
         if name == "default_transaction_isolation" {
@@ -194,7 +194,7 @@ impl Settings {
             return Ok(());
         }
         if planner_switch(&name) {
-            let on = boolean(&name, value)?;
+            let on = parse_bool(&name, value)?;
             self.store(&name, if on { "on" } else { "off" });
             return Ok(());
         }
@@ -208,7 +208,7 @@ impl Settings {
         }
         if name == "force_parallel_mode" {
             // Results do not depend on who computes them.
-            let on = boolean(&name, value)?;
+            let on = parse_bool(&name, value)?;
             self.store(&name, if on { "on" } else { "off" });
             return Ok(());
         }
@@ -298,13 +298,13 @@ impl Settings {
         let name = name.to_ascii_lowercase();
         let on_off = |b: bool| -> Arc<str> { if b { "on" } else { "off" }.into() };
         Ok(match name.as_str() {
-            "lock_timeout" => print_milliseconds(self.lock_timeout_ms),
-            "statement_timeout" => print_milliseconds(self.statement_timeout_ms),
+            "lock_timeout" => format_milliseconds(self.lock_timeout_ms),
+            "statement_timeout" => format_milliseconds(self.statement_timeout_ms),
             "idle_in_transaction_session_timeout" => {
-                print_milliseconds(self.idle_in_transaction_session_timeout_ms)
+                format_milliseconds(self.idle_in_transaction_session_timeout_ms)
             }
-            "idle_session_timeout" => print_milliseconds(self.idle_session_timeout_ms),
-            "deadlock_timeout" => print_milliseconds(self.deadlock_timeout_ms),
+            "idle_session_timeout" => format_milliseconds(self.idle_session_timeout_ms),
+            "deadlock_timeout" => format_milliseconds(self.deadlock_timeout_ms),
             "default_transaction_isolation" => self.default_isolation.name().into(),
             "default_transaction_read_only" => on_off(self.default_read_only),
             "default_transaction_deferrable" => on_off(self.default_deferrable),
@@ -331,7 +331,7 @@ impl Settings {
     }
 
     /// Whether a message of this severity is sent to the client (`client_min_messages`).
-    pub(crate) fn sends(&self, severity: &str) -> bool {
+    pub(crate) fn sends_to_client(&self, severity: &str) -> bool {
         let level = self
             .other
             .get("client_min_messages")
@@ -355,7 +355,7 @@ fn message_level(name: &str) -> Option<usize> {
 }
 
 /// The Boolean spellings of settings: unambiguous beginnings of true/false/yes/no, on/off, 1/0.
-fn boolean(name: &str, value: &str) -> Result<bool, DbError> {
+fn parse_bool(name: &str, value: &str) -> Result<bool, DbError> {
     let v = value.to_ascii_lowercase();
     let begins = |word: &str, least: usize| v.len() >= least && word.starts_with(&v);
     if begins("true", 1) || begins("yes", 1) || v == "on" || v == "1" {
@@ -371,7 +371,7 @@ fn boolean(name: &str, value: &str) -> Result<bool, DbError> {
 }
 
 /// A time with an optional unit, milliseconds if it has none, rounded to whole milliseconds.
-fn milliseconds(name: &str, value: &str, lowest: i64) -> Result<i64, DbError> {
+fn parse_milliseconds(name: &str, value: &str, lowest: i64) -> Result<i64, DbError> {
     let bad = || errors::invalid_setting(name, value);
     let text = value.trim();
     let digits = text
@@ -404,7 +404,7 @@ fn milliseconds(name: &str, value: &str, lowest: i64) -> Result<i64, DbError> {
 }
 
 /// In the largest unit that needs no fraction.
-fn print_milliseconds(ms: i64) -> Arc<str> {
+fn format_milliseconds(ms: i64) -> Arc<str> {
     const UNITS: [(i64, &str); 4] = [
         (86_400_000, "d"),
         (3_600_000, "h"),
@@ -428,27 +428,27 @@ fn print_milliseconds(ms: i64) -> Arc<str> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SettingStack {
     /// In force now.
-    current: Rc<Kept>,
+    current: Rc<CachedSettings>,
     /// In force after a commit of everything so far.
-    lasting: Rc<Kept>,
+    after_commit: Rc<CachedSettings>,
     /// `(current, lasting)` at the start of the transaction and of each open subtransaction.
-    saved: SmallVec<[(Rc<Kept>, Rc<Kept>); 1]>,
+    saved: SmallVec<[(Rc<CachedSettings>, Rc<CachedSettings>); 1]>,
     /// What `RESET` goes back to.
-    start: Rc<Kept>,
+    reset_values: Rc<CachedSettings>,
 }
 
 /// Settings that hardly ever change, with their digest once somebody has asked for it.
 #[derive(Debug)]
-struct Kept {
+struct CachedSettings {
     values: Settings,
     digest: OnceCell<u128>,
     /// See [`SettingStack::is_plain`].
     is_plain: bool,
 }
 
-impl Kept {
-    fn new(values: Settings) -> Kept {
-        Kept {
+impl CachedSettings {
+    fn new(values: Settings) -> CachedSettings {
+        CachedSettings {
             is_plain: values.is_plain(),
             values,
             digest: OnceCell::new(),
@@ -458,61 +458,66 @@ impl Kept {
     fn digest(&self) -> u128 {
         // The name of the client is among the values, and renamed with it.
         match Renaming::is_active() {
-            true => self.digest_anew(),
-            false => *self.digest.get_or_init(|| self.digest_anew()),
+            true => self.compute_digest(),
+            false => *self.digest.get_or_init(|| self.compute_digest()),
         }
     }
 
-    fn digest_anew(&self) -> u128 {
+    fn compute_digest(&self) -> u128 {
         let mut digest = Digest::new(203);
         self.values.hash(&mut digest);
         digest.finish128()
     }
 
     /// Changes the values.
-    fn change<R>(kept: &mut Rc<Kept>, change: impl FnOnce(&mut Settings) -> R) -> R {
-        let kept = Rc::make_mut(kept);
-        let result = change(&mut kept.values);
-        kept.digest = OnceCell::new();
-        kept.is_plain = kept.values.is_plain();
+    fn change<R>(cached: &mut Rc<CachedSettings>, change: impl FnOnce(&mut Settings) -> R) -> R {
+        let cached = Rc::make_mut(cached);
+        let result = change(&mut cached.values);
+        cached.digest = OnceCell::new();
+        cached.is_plain = cached.values.is_plain();
         result
     }
 }
 
-impl Clone for Kept {
-    fn clone(&self) -> Kept {
-        Kept::new(self.values.clone())
+impl Clone for CachedSettings {
+    fn clone(&self) -> CachedSettings {
+        CachedSettings::new(self.values.clone())
     }
 }
 
-impl PartialEq for Kept {
-    fn eq(&self, other: &Kept) -> bool {
+impl PartialEq for CachedSettings {
+    fn eq(&self, other: &CachedSettings) -> bool {
         self.values == other.values
     }
 }
 
-impl Eq for Kept {}
+impl Eq for CachedSettings {}
 
 impl Hash for SettingStack {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // Mostly nothing was set, and all are alike.
-        let start = self.start.digest();
-        let is_start = |kept: &Rc<Kept>| Rc::ptr_eq(kept, &self.start);
-        let is_saved = |(a, b): &(Rc<Kept>, Rc<Kept>)| is_start(a) && is_start(b);
-        if is_start(&self.current) && is_start(&self.lasting) && self.saved.iter().all(is_saved) {
+        let start = self.reset_values.digest();
+        let is_start = |cached: &Rc<CachedSettings>| Rc::ptr_eq(cached, &self.reset_values);
+        let is_saved =
+            |(a, b): &(Rc<CachedSettings>, Rc<CachedSettings>)| is_start(a) && is_start(b);
+        if is_start(&self.current)
+            && is_start(&self.after_commit)
+            && self.saved.iter().all(is_saved)
+        {
             state.write_u64(self.saved.len() as u64 * 2);
             state.write_u64(start as u64);
             return state.write_u64((start >> 64) as u64);
         }
         let saved = self.saved.iter().flat_map(|(a, b)| [a, b]);
         let all = || {
-            [&self.current, &self.lasting]
+            [&self.current, &self.after_commit]
                 .into_iter()
                 .chain(saved.clone())
         };
-        let differ = all().any(|kept| !Rc::ptr_eq(kept, &self.start) && kept.digest() != start);
+        let differ =
+            all().any(|cached| !Rc::ptr_eq(cached, &self.reset_values) && cached.digest() != start);
         state.write_u64(self.saved.len() as u64 * 2 + u64::from(differ));
-        let others = all().filter(|_| differ).map(|kept| kept.digest());
+        let others = all().filter(|_| differ).map(|cached| cached.digest());
         for digest in std::iter::once(start).chain(others) {
             state.write_u64(digest as u64);
             state.write_u64((digest >> 64) as u64);
@@ -523,17 +528,17 @@ impl Hash for SettingStack {
 impl SettingStack {
     /// A new session's.
     pub(crate) fn new(settings: Settings) -> SettingStack {
-        let settings = Rc::new(Kept::new(settings));
+        let settings = Rc::new(CachedSettings::new(settings));
         SettingStack {
             current: Rc::clone(&settings),
-            lasting: Rc::clone(&settings),
+            after_commit: Rc::clone(&settings),
             saved: SmallVec::new(),
-            start: settings,
+            reset_values: settings,
         }
     }
 
     /// The client's name for itself, sent while it connects: `RESET` goes back to it.
-    pub(crate) fn name_client(&mut self, name: &str) {
+    pub(crate) fn set_application_name(&mut self, name: &str) {
         let mut settings = self.current.values.clone();
         settings.store("application_name", name);
         *self = SettingStack::new(settings);
@@ -556,9 +561,9 @@ impl SettingStack {
     /// # Errors
     /// As [`Settings::set`].
     pub(crate) fn set(&mut self, name: &str, value: &str, local: bool) -> Result<(), DbError> {
-        Kept::change(&mut self.current, |values| values.set(name, value))?;
+        CachedSettings::change(&mut self.current, |values| values.set(name, value))?;
         if !local {
-            Kept::change(&mut self.lasting, |values| values.set(name, value))?;
+            CachedSettings::change(&mut self.after_commit, |values| values.set(name, value))?;
         }
         Ok(())
     }
@@ -568,12 +573,12 @@ impl SettingStack {
     /// # Errors
     /// 42704 for an unknown name.
     pub(crate) fn reset(&mut self, name: &str, local: bool) -> Result<(), DbError> {
-        let start = Rc::clone(&self.start);
-        Kept::change(&mut self.current, |values| {
+        let start = Rc::clone(&self.reset_values);
+        CachedSettings::change(&mut self.current, |values| {
             values.reset(name, &start.values)
         })?;
         if !local {
-            Kept::change(&mut self.lasting, |values| {
+            CachedSettings::change(&mut self.after_commit, |values| {
                 values.reset(name, &start.values)
             })?;
         }
@@ -582,20 +587,20 @@ impl SettingStack {
 
     /// `RESET ALL`.
     pub(crate) fn reset_all(&mut self) {
-        for values in [&mut self.current, &mut self.lasting] {
-            let mut fresh = self.start.values.clone();
+        for values in [&mut self.current, &mut self.after_commit] {
+            let mut fresh = self.reset_values.values.clone();
             // A custom setting that was once set stays known, and empty.
             for name in values.values.other.keys().filter(|name| name.contains('.')) {
                 fresh.other.entry(Arc::clone(name)).or_insert("".into());
             }
-            *values = Rc::new(Kept::new(fresh));
+            *values = Rc::new(CachedSettings::new(fresh));
         }
     }
 
     /// A transaction or subtransaction begins.
     pub(crate) fn push(&mut self) {
         self.saved
-            .push((Rc::clone(&self.current), Rc::clone(&self.lasting)));
+            .push((Rc::clone(&self.current), Rc::clone(&self.after_commit)));
     }
 
     /// The innermost subtransaction is released into its parent.
@@ -605,23 +610,23 @@ impl SettingStack {
 
     /// The innermost (sub)transaction is rolled back.
     pub(crate) fn rollback(&mut self) {
-        if let Some((current, lasting)) = self.saved.pop() {
+        if let Some((current, after_commit)) = self.saved.pop() {
             let before = std::mem::replace(&mut self.current, current);
-            self.lasting = lasting;
-            self.keep_names(&before);
+            self.after_commit = after_commit;
+            self.keep_custom_settings(&before);
         }
     }
 
     /// A custom setting that was once set stays known, and empty, also if that is undone.
-    fn keep_names(&mut self, before: &Rc<Kept>) {
+    fn keep_custom_settings(&mut self, before: &Rc<CachedSettings>) {
         if Rc::ptr_eq(before, &self.current) {
             return;
         }
         let custom = before.values.other.keys().filter(|name| name.contains('.'));
         for name in custom {
-            for values in [&mut self.current, &mut self.lasting] {
+            for values in [&mut self.current, &mut self.after_commit] {
                 if !values.values.other.contains_key(name) {
-                    Kept::change(values, |values| values.store(name, ""));
+                    CachedSettings::change(values, |values| values.store(name, ""));
                 }
             }
         }
@@ -630,12 +635,12 @@ impl SettingStack {
     /// The transaction commits.
     pub(crate) fn commit(&mut self) {
         self.saved.clear();
-        if Rc::ptr_eq(&self.current, &self.lasting) {
+        if Rc::ptr_eq(&self.current, &self.after_commit) {
             return;
         }
-        let lasting = Rc::clone(&self.lasting);
-        let before = std::mem::replace(&mut self.current, lasting);
-        self.keep_names(&before);
+        let after_commit = Rc::clone(&self.after_commit);
+        let before = std::mem::replace(&mut self.current, after_commit);
+        self.keep_custom_settings(&before);
     }
 
     /// The whole transaction is rolled back.
@@ -707,7 +712,7 @@ mod tests {
 
     /// States are told apart by what is set, not by the way there.
     #[test]
-    fn what_is_set_back_leaves_nothing_in_the_digest() {
+    fn restoring_a_setting_restores_the_digest() {
         let digest = |s: &SettingStack| {
             let mut digest = Digest::new(1);
             s.hash(&mut digest);

@@ -5,18 +5,18 @@ use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Isolation, Reply, TransactionStatus};
+use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus};
 
-use super::notify::Notifying;
+use super::notify::NotifyState;
 use super::settings::{SettingStack, Settings};
 use crate::utility::cursor::Cursor;
-use crate::{Object, RelId, Run, Snapshot, VersionId};
-use rowlock_engine::database::{Answer, Request};
+use crate::{Object, RelId, Snapshot, StatementJournal, VersionId};
+use rowlock_engine::database::{Request, Response};
 use rowlock_engine::world::{Digest, World};
 
 /// Where a session stands with its transaction block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Block {
+pub(crate) enum BlockState {
     /// Outside: every statement is a transaction of its own.
     #[default]
     Idle,
@@ -30,7 +30,7 @@ pub(crate) enum Block {
 
 /// The characteristics of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Modes {
+pub(crate) struct TransactionModes {
     /// The isolation level.
     pub(crate) isolation: Isolation,
     /// `READ ONLY`.
@@ -43,7 +43,7 @@ pub(crate) struct Modes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Transaction {
     /// Its characteristics.
-    pub(crate) modes: Modes,
+    pub(crate) modes: TransactionModes,
     /// When it began: microseconds since 1970 (`now()`).
     pub(crate) start_micros: i64,
     /// REPEATABLE READ: the snapshot of its first query.
@@ -63,13 +63,13 @@ pub(crate) struct Savepoint {
 
 /// A foreign-key check that waits for the end of the transaction.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Deferred {
+pub(crate) struct DeferredCheck {
     /// The table that holds the constraint.
     pub(crate) table: RelId,
     /// The name of the constraint.
     pub(crate) constraint: Arc<str>,
     /// What happened.
-    pub(crate) event: crate::exec::Event,
+    pub(crate) event: crate::exec::RowEvent,
     /// To which table.
     pub(crate) changed: RelId,
     /// The new version; of a deleted row, the old one.
@@ -80,30 +80,30 @@ pub(crate) struct Deferred {
 
 /// What a request in flight waits for.
 #[derive(Clone, Debug)]
-pub(crate) enum Waiting {
+pub(crate) enum WaitReason {
     /// A heavyweight lock; the store has the request.
     Lock,
     /// A snapshot that is safe (`SERIALIZABLE READ ONLY DEFERRABLE`).
-    Safety,
+    SafeSnapshot,
     /// Nothing: it pauses before it locks this row.
     Pause(VersionId),
     /// The clock (`pg_sleep`), until this time.
     Sleep(i64),
     /// Nothing any more: cancelled or terminated by somebody, this is the answer.
-    Nothing(Box<Answer>),
+    Interrupted(Box<Response>),
 }
 
 /// A request that was begun and waits.
 #[derive(Clone, Debug)]
-pub(crate) struct Flight {
+pub(crate) struct PendingRequest {
     /// What was asked.
     pub(crate) request: Request,
     /// For a script: the replies of the statements before the one that waits.
-    pub(crate) replies: Vec<Reply>,
+    pub(crate) replies: Vec<QueryResult>,
     /// The journal of the statement that waits.
-    pub(crate) run: Run,
+    pub(crate) journal: StatementJournal,
     /// What it waits for.
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: WaitReason,
     /// When this wait began (`lock_timeout`).
     pub(crate) since_micros: i64,
     /// When the statement began (`statement_timeout`, `statement_timestamp()`).
@@ -111,9 +111,9 @@ pub(crate) struct Flight {
     /// Names the schema that the statement was planned with.
     pub(crate) stamp: u64,
     /// Notices of the statement that were sent already.
-    pub(crate) told: usize,
+    pub(crate) notices_sent: usize,
     /// Tables into which the statement inserts: it has locked their indexes.
-    pub(crate) opened: Vec<RelId>,
+    pub(crate) insert_targets: Vec<RelId>,
 }
 
 /// What `pg_stat_activity` shows of a session beyond what decides its future.
@@ -131,7 +131,7 @@ pub(crate) struct Activity {
 
 /// Values of sequences that the session has drawn, and random ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Drawn {
+pub(crate) struct GeneratedValues {
     /// The last value of each.
     pub(crate) values: BTreeMap<RelId, i64>,
     /// The sequence drawn from last.
@@ -140,7 +140,7 @@ pub(crate) struct Drawn {
     pub(crate) uuids: u64,
 }
 
-impl Drawn {
+impl GeneratedValues {
     fn is_empty(&self) -> bool {
         self.values.is_empty() && self.last.is_none() && self.uuids == 0
     }
@@ -161,24 +161,24 @@ pub(crate) struct PreparedText {
 #[derive(Clone, Debug)]
 pub struct SessionState {
     pub(crate) settings: SettingStack,
-    pub(crate) block: Block,
+    pub(crate) block: BlockState,
     /// Present while a transaction is open, also a failed one.
     pub(crate) transaction: Option<Transaction>,
     pub(crate) savepoints: Vec<Savepoint>,
-    pub(crate) flight: Option<Rc<Flight>>,
+    pub(crate) pending: Option<Rc<PendingRequest>>,
     /// Why the session is gone.
-    pub(crate) gone: Option<Box<DbError>>,
+    pub(crate) terminated: Option<Box<DbError>>,
     /// When the last request ended.
     pub(crate) idle_since_micros: i64,
     /// For `pg_stat_activity`.
     pub(crate) activity: Activity,
-    pub(crate) drawn: Rc<Drawn>,
-    pub(crate) deferred: Rc<Vec<Deferred>>,
+    pub(crate) generated: Rc<GeneratedValues>,
+    pub(crate) deferred: Rc<Vec<DeferredCheck>>,
     /// Constraints that `SET CONSTRAINTS` has set, by name; the empty name means all.
     pub(crate) deferrals: Rc<BTreeMap<Arc<str>, bool>>,
     pub(crate) prepared: Rc<BTreeMap<Arc<str>, PreparedText>>,
     pub(crate) cursors: Rc<BTreeMap<Arc<str>, Cursor>>,
-    pub(crate) notifying: Rc<Notifying>,
+    pub(crate) notify: Rc<NotifyState>,
 }
 
 impl Default for SessionState {
@@ -193,11 +193,11 @@ impl SessionState {
     pub(crate) fn new(settings: SettingStack, now_micros: i64) -> SessionState {
         SessionState {
             settings,
-            block: Block::Idle,
+            block: BlockState::Idle,
             transaction: None,
             savepoints: Vec::new(),
-            flight: None,
-            gone: None,
+            pending: None,
+            terminated: None,
             idle_since_micros: now_micros,
             activity: Activity {
                 opened_micros: now_micros,
@@ -205,19 +205,19 @@ impl SessionState {
                 query_micros: now_micros,
                 change_micros: now_micros,
             },
-            drawn: Rc::default(),
+            generated: Rc::default(),
             deferred: Rc::default(),
             deferrals: Rc::default(),
             prepared: Rc::default(),
             cursors: Rc::default(),
-            notifying: Rc::default(),
+            notify: Rc::default(),
         }
     }
 
     /// The characteristics that a transaction begun now would have.
-    pub(crate) fn default_modes(&self) -> Modes {
+    pub(crate) fn default_modes(&self) -> TransactionModes {
         let settings = self.settings.get();
-        Modes {
+        TransactionModes {
             isolation: settings.default_isolation,
             read_only: settings.default_read_only,
             deferrable: settings.default_deferrable,
@@ -225,7 +225,7 @@ impl SessionState {
     }
 
     /// Closes the cursors for which `keep` says no.
-    pub(crate) fn keep_cursors(&mut self, keep: impl Fn(&mut Cursor) -> bool) {
+    pub(crate) fn retain_cursors(&mut self, keep: impl Fn(&mut Cursor) -> bool) {
         if !self.cursors.is_empty() {
             Rc::make_mut(&mut self.cursors).retain(|_, cursor| keep(cursor));
         }
@@ -233,7 +233,7 @@ impl SessionState {
 
     /// The transaction has ended.
     pub(crate) fn close_transaction(&mut self) {
-        self.block = Block::Idle;
+        self.block = BlockState::Idle;
         self.transaction = None;
         self.savepoints.clear();
         if !self.deferred.is_empty() {
@@ -247,7 +247,7 @@ impl SessionState {
     /// Adds everything that decides the session's future to `digest`. Versions are named by
     /// [`Store::rank`](crate::Store::rank), so that equal states have equal digests.
     pub fn digest(&self, world: &World<Object>, digest: &mut Digest) {
-        if let Some(error) = &self.gone {
+        if let Some(error) = &self.terminated {
             digest.word(1);
             error.code.hash(digest);
             return;
@@ -265,7 +265,7 @@ impl SessionState {
         }
         if let Some(transaction) = &self.transaction {
             transaction.modes.hash(digest);
-            digest.instant(transaction.start_micros);
+            digest.timestamp(transaction.start_micros);
             transaction.queried.hash(digest);
             if let Some(snapshot) = &transaction.snapshot {
                 snapshot.digest(world, digest);
@@ -275,19 +275,19 @@ impl SessionState {
         if settings.idle_session_timeout_ms != 0
             || settings.idle_in_transaction_session_timeout_ms != 0
         {
-            digest.instant(self.idle_since_micros);
+            digest.timestamp(self.idle_since_micros);
         }
         self.digest_rare(digest);
-        self.notifying.digest(world, digest);
-        if let Some(flight) = &self.flight {
+        self.notify.digest(world, digest);
+        if let Some(flight) = &self.pending {
             flight.digest(world, digest);
         }
     }
 
     /// Whether its digest has a time in it.
-    pub(crate) fn has_times(&self) -> bool {
+    pub(crate) fn has_timestamps(&self) -> bool {
         self.transaction.is_some()
-            || self.flight.is_some()
+            || self.pending.is_some()
             || !self.cursors.is_empty()
             || self.has_timeouts()
     }
@@ -295,7 +295,7 @@ impl SessionState {
     /// The part of the digest that most sessions have nothing in.
     fn digest_rare(&self, digest: &mut Digest) {
         let has_any = !self.savepoints.is_empty()
-            || !self.drawn.is_empty()
+            || !self.generated.is_empty()
             || !self.deferred.is_empty()
             || !self.deferrals.is_empty()
             || !self.prepared.is_empty();
@@ -304,7 +304,7 @@ impl SessionState {
             return;
         }
         self.savepoints.hash(digest);
-        self.drawn.hash(digest);
+        self.generated.hash(digest);
         for deferred in self.deferred.iter() {
             deferred.table.hash(digest);
             deferred.constraint.hash(digest);
@@ -317,27 +317,27 @@ impl SessionState {
     }
 }
 
-impl Flight {
+impl PendingRequest {
     fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         self.request.hash(digest);
         self.replies.hash(digest);
-        self.run.digest(world, digest);
+        self.journal.digest(world, digest);
         match &self.waiting {
-            Waiting::Lock => digest.write_u8(0),
-            Waiting::Safety => digest.write_u8(3),
+            WaitReason::Lock => digest.write_u8(0),
+            WaitReason::SafeSnapshot => digest.write_u8(3),
             // The journal says where.
-            Waiting::Pause(_) => digest.write_u8(4),
-            Waiting::Sleep(until) => {
+            WaitReason::Pause(_) => digest.write_u8(4),
+            WaitReason::Sleep(until) => {
                 digest.write_u8(1);
-                digest.instant(*until);
+                digest.timestamp(*until);
             }
-            Waiting::Nothing(answer) => {
+            WaitReason::Interrupted(answer) => {
                 digest.write_u8(2);
                 answer.hash(digest);
             }
         }
-        digest.instant(self.since_micros);
-        digest.instant(self.start_micros);
+        digest.timestamp(self.since_micros);
+        digest.timestamp(self.start_micros);
     }
 }
 
@@ -345,9 +345,9 @@ impl SessionState {
     /// The transaction status, as the server reports it after each message.
     pub(crate) fn status(&self) -> TransactionStatus {
         match self.block {
-            Block::Idle | Block::Implicit => TransactionStatus::Idle,
-            Block::Open => TransactionStatus::InTransaction,
-            Block::Failed => TransactionStatus::Failed,
+            BlockState::Idle | BlockState::Implicit => TransactionStatus::Idle,
+            BlockState::Open => TransactionStatus::InTransaction,
+            BlockState::Failed => TransactionStatus::Failed,
         }
     }
 }

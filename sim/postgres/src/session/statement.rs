@@ -4,22 +4,26 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_engine::trace::Trace;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Column, DbError, Dialect, Isolation, Reply, Value};
+use rowlock_model::{Column, DbError, Dialect, Isolation, QueryResult, Value};
 
-use super::state::{Block, Deferred, Modes, Transaction, Waiting};
-use crate::exec::{Exec, Info, Moment, locking_query};
+use super::state::{BlockState, DeferredCheck, Transaction, TransactionModes, WaitReason};
+use crate::exec::{Exec, PlanInfo, StatementContext, locking_command_name};
 use crate::storage::catalog::Schema;
 use crate::storage::object::name;
 use crate::utility::control;
-use crate::{LockScope, Postgres, RelId, Run, Snapshot, Stop, Store, Tag, WaitPolicy, errors};
+use crate::{
+    LockScope, Postgres, RelId, Snapshot, StatementJournal, Stop, Store, Tag, WaitPolicy, errors,
+};
 use rowlock_sql_postgres::parse::{self, Statement, StatementKind};
+use rowlock_sql_postgres::plan::bind;
 use rowlock_sql_postgres::plan::ddl::Ddl;
-use rowlock_sql_postgres::plan::lower;
 use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::variables::Variables;
-use rowlock_sql_postgres::plan::{Plan, PlanKind, Rejected, TableLock, lower_inside, lower_sent};
+use rowlock_sql_postgres::plan::{
+    Plan, PlanError, PlanKind, TableLock, bind_in_routine, bind_with_values,
+};
 
 /// A statement that was parsed, with the plans made of it.
 #[derive(Debug)]
@@ -27,23 +31,23 @@ pub(crate) struct Parsed {
     /// The statement.
     pub(crate) statement: Statement,
     /// The last plan; sessions mostly see one schema and send one kind of arguments.
-    plan: RefCell<Option<Cached>>,
+    plan: RefCell<Option<CachedPlan>>,
 }
 
 #[derive(Debug)]
-struct Cached {
+struct CachedPlan {
     stamp: u64,
     types: Vec<Type>,
     /// The values of its parameters, if the plan is good for them only.
     values: Option<Vec<Value>>,
-    planned: Result<Rc<Planned>, Rejected>,
+    planned: Result<Rc<Planned>, PlanError>,
 }
 
 /// A plan with what its runs need.
 #[derive(Debug)]
 pub(crate) struct Planned {
     pub(crate) plan: Plan,
-    pub(crate) info: Rc<Info>,
+    pub(crate) info: Rc<PlanInfo>,
     pub(crate) columns: Arc<[Column]>,
     pub(crate) tag: Arc<str>,
 }
@@ -52,7 +56,7 @@ pub(crate) struct Planned {
 #[derive(Clone, Debug)]
 pub(crate) struct Attempt {
     /// The journal.
-    pub(crate) run: Run,
+    pub(crate) journal: StatementJournal,
     /// Whether the statement begins now.
     pub(crate) fresh: bool,
     /// The sleep in which it was suspended is over.
@@ -62,23 +66,23 @@ pub(crate) struct Attempt {
     /// Names the schema of its plan.
     pub(crate) stamp: u64,
     /// Notices that were sent already: a statement that is run again raises them again.
-    pub(crate) told: usize,
+    pub(crate) notices_sent: usize,
     /// Tables into which the statement has begun to insert.
-    pub(crate) opened: Vec<RelId>,
+    pub(crate) insert_targets: Vec<RelId>,
 }
 
 /// Why a statement did not end with a reply.
 #[derive(Debug)]
-pub(crate) enum Halt {
+pub(crate) enum Interrupt {
     /// It waits; its journal is in the attempt.
-    Wait(Waiting),
+    Wait(WaitReason),
     /// It failed.
     Error(Box<DbError>),
 }
 
-impl From<DbError> for Halt {
-    fn from(error: DbError) -> Halt {
-        Halt::Error(Box::new(error))
+impl From<DbError> for Interrupt {
+    fn from(error: DbError) -> Interrupt {
+        Interrupt::Error(Box::new(error))
     }
 }
 
@@ -86,13 +90,13 @@ impl Attempt {
     /// A statement that begins.
     pub(crate) fn first(session: SessionId, start_micros: i64) -> Attempt {
         Attempt {
-            run: Run::new(session),
+            journal: StatementJournal::new(session),
             fresh: true,
             slept: false,
             start_micros,
             stamp: 0,
-            told: 0,
-            opened: Vec::new(),
+            notices_sent: 0,
+            insert_targets: Vec::new(),
         }
     }
 
@@ -100,13 +104,13 @@ impl Attempt {
     #[inline]
     pub(crate) fn reset(&mut self, session: SessionId, micros: i64) {
         let Attempt {
-            run,
+            journal: run,
             fresh,
             slept,
             start_micros,
             stamp,
-            told,
-            opened,
+            notices_sent: told,
+            insert_targets: opened,
         } = self;
         run.reset(session);
         opened.clear();
@@ -125,11 +129,11 @@ impl Planned {
         let plan = Plan {
             kind: PlanKind::Ddl(Box::new(ddl)),
             params: Vec::new(),
-            for_values: false,
+            is_parameter_specific: false,
             columns: Vec::new(),
             tag: "",
             locks: Vec::new(),
-            ctes: 0,
+            cte_count: 0,
         };
         Planned::new(plan, schema)
     }
@@ -141,7 +145,7 @@ impl Planned {
         });
         Planned {
             columns: columns.collect(),
-            info: Rc::new(Info::of(&plan)),
+            info: Rc::new(PlanInfo::analyze(&plan)),
             tag: plan.tag.into(),
             plan,
         }
@@ -152,12 +156,12 @@ impl Planned {
 ///
 /// # Errors
 /// Those of its analysis; 42601 for anything but one statement.
-pub(crate) fn plan_of(
+pub(crate) fn plan_function_statement(
     text: &str,
     schema: &Schema,
     types: &[Type],
     variables: &Variables,
-) -> Result<Planned, Rejected> {
+) -> Result<Planned, PlanError> {
     let statements = parse::parse(text, Dialect::Postgres)?;
     let [statement] = &statements[..] else {
         return Err(
@@ -172,7 +176,7 @@ pub(crate) fn plan_of(
         )
         .into());
     }
-    let plan = lower_inside(statement, schema, types, variables)?;
+    let plan = bind_in_routine(statement, schema, types, variables)?;
     Ok(Planned::new(plan, schema))
 }
 
@@ -191,7 +195,7 @@ impl Parsed {
         values: &[Value],
         schema: &Schema,
         stamp: u64,
-    ) -> Result<Rc<Planned>, Rejected> {
+    ) -> Result<Rc<Planned>, PlanError> {
         if let Some(cached) = &*self.plan.borrow()
             && cached.stamp == stamp
             && cached.types.len() == values.len()
@@ -204,21 +208,21 @@ impl Parsed {
         {
             return cached.planned.clone();
         }
-        self.plan_anew(values, schema, stamp)
+        self.replan(values, schema, stamp)
     }
 
     #[cold]
-    fn plan_anew(
+    fn replan(
         &self,
         values: &[Value],
         schema: &Schema,
         stamp: u64,
-    ) -> Result<Rc<Planned>, Rejected> {
+    ) -> Result<Rc<Planned>, PlanError> {
         let types: Vec<Type> = values.iter().map(argument_type).collect();
-        let planned = lower_sent(&self.statement, schema, &types, values)
+        let planned = bind_with_values(&self.statement, schema, &types, values)
             .map(|plan| Rc::new(Planned::new(plan, schema)));
-        let for_values = planned.as_ref().is_ok_and(|p| p.plan.for_values);
-        *self.plan.borrow_mut() = Some(Cached {
+        let for_values = planned.as_ref().is_ok_and(|p| p.plan.is_parameter_specific);
+        *self.plan.borrow_mut() = Some(CachedPlan {
             values: for_values.then(|| values.to_vec()),
             stamp,
             types,
@@ -243,10 +247,10 @@ impl Postgres {
         args: &[Value],
         attempt: &mut Attempt,
         last: bool,
-    ) -> Result<Reply, Halt> {
-        if attempt.fresh && self.store.session(session).block == Block::Failed {
+    ) -> Result<QueryResult, Interrupt> {
+        if attempt.fresh && self.store.session(session).block == BlockState::Failed {
             let accepted = match &parsed.statement.kind {
-                StatementKind::Control(c) => control::ends_failed(c),
+                StatementKind::Control(c) => control::is_allowed_in_failed_transaction(c),
                 StatementKind::Data(_) | StatementKind::Do(_) => false,
             };
             if !accepted {
@@ -263,18 +267,18 @@ impl Postgres {
                     self.first_snapshot(session, self.modes(session))?;
                 }
                 let reply = self.control(session, c, parsed, attempt)?;
-                self.tell(session, &reply.notices);
+                self.send_notices(session, &reply.notices);
                 reply
             }
             StatementKind::Data(_) | StatementKind::Do(_) => {
-                self.data(session, parsed, args, attempt)?
+                self.run_data_statement(session, parsed, args, attempt)?
             }
         };
         let state = self.store.session(session);
         let ends = match state.block {
-            Block::Idle => true,
-            Block::Implicit => last,
-            Block::Open | Block::Failed => false,
+            BlockState::Idle => true,
+            BlockState::Implicit => last,
+            BlockState::Open | BlockState::Failed => false,
         };
         if ends && state.transaction.is_some() {
             self.commit(session, attempt)?;
@@ -292,7 +296,7 @@ impl Postgres {
 
     fn begin(&mut self, session: SessionId, attempt: &Attempt) {
         self.store.begin(session);
-        if self.store.session(session).block != Block::Idle {
+        if self.store.session(session).block != BlockState::Idle {
             // `now()` of all its statements.
             self.store.now_micros();
         }
@@ -309,8 +313,8 @@ impl Postgres {
     /// A transaction that keeps the time of its beginning has not begun in the same instant as one that is
     /// open: for that one, what is written now is later than its own `now()`.
     #[inline(never)]
-    fn begin_later(&mut self, session: SessionId, attempt: &mut Attempt) {
-        if self.store.session(session).block != Block::Idle {
+    fn ensure_distinct_start_time(&mut self, session: SessionId, attempt: &mut Attempt) {
+        if self.store.session(session).block != BlockState::Idle {
             return;
         }
         // Also if nobody is in the way, for then it matters that nobody begins or ends a transaction first.
@@ -326,9 +330,9 @@ impl Postgres {
         {
             return;
         }
-        self.store.pass(1);
+        self.store.auto_advance_clock(1);
         attempt.start_micros = self.store.now_micros();
-        let began = Trace::Began(attempt.start_micros);
+        let began = TraceEvent::Began(attempt.start_micros);
         self.store.world.trace.push(session, began);
         if let Some(transaction) = &mut self.store.session_mut(session).transaction {
             transaction.start_micros = attempt.start_micros;
@@ -339,12 +343,12 @@ impl Postgres {
     /// this stamp from now on.
     #[inline]
     fn may_plan(&mut self, session: SessionId, attempt: &mut Attempt, stamp: u64) -> bool {
-        let has_waited = !attempt.fresh && attempt.run.waits_for_table();
+        let has_waited = !attempt.fresh && attempt.journal.waits_for_table();
         if has_waited && stamp != attempt.stamp {
             // The schema has changed meanwhile. What it was granted it has; it will ask again, for what the new
             // plan needs.
             self.store.finish_wait(session);
-            attempt.run = Run::new(session);
+            attempt.journal = StatementJournal::new(session);
         }
         attempt.stamp = stamp;
         attempt.fresh || has_waited
@@ -352,37 +356,37 @@ impl Postgres {
 
     /// Takes the snapshot and the locks of a statement that is analysed and not run.
     #[cold]
-    fn lock_analysed(
+    fn lock_analyzed(
         &mut self,
         session: SessionId,
         locks: &[TableLock],
         attempt: &mut Attempt,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), Interrupt> {
         self.first_snapshot(session, self.modes(session))?;
         for lock in locks {
             let (table, mode) = (Tag::Relation(lock.table.id), control::lock_mode(lock.mode));
             let (scope, policy) = (LockScope::Transaction, WaitPolicy::Block);
             let locked = self
                 .store
-                .lock(&mut attempt.run, table, mode, scope, policy);
-            locked.map_err(|stop| halt(stop, None, &attempt.run))?;
+                .lock(&mut attempt.journal, table, mode, scope, policy);
+            locked.map_err(|stop| to_interrupt(stop, None, &attempt.journal))?;
         }
         Ok(())
     }
 
     /// `PREPARE` analyses its statement, with parameters of these types.
-    pub(crate) fn analyse(
+    pub(crate) fn analyze(
         &mut self,
         session: SessionId,
         text: &str,
         types: &[Arc<str>],
         attempt: &mut Attempt,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), Interrupt> {
         self.open_transaction(session, attempt);
         let (schema, stamp) = self.store.schema_of(session);
         self.may_plan(session, attempt, stamp);
         let mut plan = |text: &str, params: &[Type]| match &self.script(text)?[..] {
-            [parsed] => lower(&parsed.statement, &*schema, params),
+            [parsed] => bind(&parsed.statement, &*schema, params),
             _ => Err(DbError::unsupported("PREPARE of several statements", None).into()),
         };
         let mut params = Vec::new();
@@ -399,82 +403,85 @@ impl Postgres {
                 // Partitions and children are locked when it is planned.
                 let all: Vec<RelId> = locks.iter().map(|lock| lock.table.id).collect();
                 locks.retain(|lock| !lock.table.parents.iter().any(|parent| all.contains(parent)));
-                self.lock_analysed(session, &locks, attempt)
+                self.lock_analyzed(session, &locks, attempt)
             }
-            Err(Rejected { error, locks }) => {
-                self.lock_analysed(session, &locks, attempt)?;
-                Err(Halt::Error(error))
+            Err(PlanError { error, locks }) => {
+                self.lock_analyzed(session, &locks, attempt)?;
+                Err(Interrupt::Error(error))
             }
         }
     }
 
     /// Runs a statement that works on data or the schema.
-    pub(crate) fn data(
+    pub(crate) fn run_data_statement(
         &mut self,
         session: SessionId,
         parsed: &Parsed,
         args: &[Value],
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         if attempt.fresh {
             self.open_transaction(session, attempt);
-            self.store.note_xmin(session);
+            self.store.record_xmin(session);
         }
         let (schema, stamp) = self.store.schema_of(session);
         let planned = parsed.planned(args, &schema, stamp);
         let begins = self.may_plan(session, attempt, stamp);
         let planned = match planned {
             Ok(planned) => planned,
-            Err(Rejected { error, locks }) => {
+            Err(PlanError { error, locks }) => {
                 if begins {
-                    self.lock_analysed(session, &locks, attempt)?;
+                    self.lock_analyzed(session, &locks, attempt)?;
                 }
-                return Err(Halt::Error(error));
+                return Err(Interrupt::Error(error));
             }
         };
         if begins && !self.store.session(session).settings.is_plain() {
             self.check_privileges(session, &planned)?;
         }
         if attempt.fresh && planned.info.writes && planned.info.reads_clock {
-            self.begin_later(session, attempt);
+            self.ensure_distinct_start_time(session, attempt);
         }
         let modes = self.modes(session);
         if modes.read_only {
-            refuse_writing(&planned)?;
+            reject_writes(&planned)?;
         }
         let snapshot = self.first_snapshot(session, modes)?;
-        let moment = self.moment(session, attempt, modes);
+        let context = self.statement_context(session, attempt, modes);
         let mut exec = Exec::new(
             &mut self.store,
-            &mut attempt.run,
+            &mut attempt.journal,
             snapshot,
-            moment,
+            context,
             schema,
             Rc::clone(&planned.info),
         );
         exec.slept = attempt.slept;
-        exec.store.is_blind = match self.only_asks {
-            true => planned.info.is_bag,
-            false => planned.info.is_blind,
+        exec.store.is_blind = match self.existence_only {
+            true => planned.info.yields_same_bag,
+            false => planned.info.is_order_independent,
         };
         let result = exec.run_plan(&planned.plan, args);
         exec.store.is_blind = false;
         let notices = std::mem::take(&mut exec.notices);
         let sleeps_until = exec.sleeps_until;
         let ticks = exec.ticks();
-        attempt.opened = exec.opened;
+        attempt.insert_targets = exec.opened;
         if let Err(Stop::Wait) = result {
             // What a function has done to the schema before it waits is no change of somebody else's.
-            attempt.stamp = self.store.schema_along(session, None).1;
+            attempt.stamp = self.store.schema_with_path(session, None).1;
         }
         if result.is_ok() && ticks > 0 {
-            self.store.pass(ticks);
+            self.store.auto_advance_clock(ticks);
         }
-        let notices = self.sent(session, notices);
-        self.tell(session, notices.get(attempt.told..).unwrap_or_default());
-        attempt.told = notices.len();
+        let notices = self.filter_notices(session, notices);
+        self.send_notices(
+            session,
+            notices.get(attempt.notices_sent..).unwrap_or_default(),
+        );
+        attempt.notices_sent = notices.len();
         match result {
-            Ok(done) => Ok(Reply {
+            Ok(done) => Ok(QueryResult {
                 columns: Arc::clone(&planned.columns),
                 rows: match done.rows.is_empty() {
                     // Without memory of its own.
@@ -485,12 +492,12 @@ impl Postgres {
                 tag: Arc::clone(&planned.tag),
                 notices,
             }),
-            Err(stop) => Err(halt(stop, sleeps_until, &attempt.run)),
+            Err(stop) => Err(to_interrupt(stop, sleeps_until, &attempt.journal)),
         }
     }
 
     #[inline]
-    fn sent(
+    fn filter_notices(
         &self,
         session: SessionId,
         notices: Vec<rowlock_model::Notice>,
@@ -501,12 +508,12 @@ impl Postgres {
         let settings = self.store.session(session).settings.get();
         notices
             .into_iter()
-            .filter(|n| settings.sends(&n.severity))
+            .filter(|n| settings.sends_to_client(&n.severity))
             .collect()
     }
 
     #[inline]
-    fn modes(&self, session: SessionId) -> Modes {
+    fn modes(&self, session: SessionId) -> TransactionModes {
         let state = self.store.session(session);
         state
             .transaction
@@ -514,9 +521,14 @@ impl Postgres {
     }
 
     #[inline]
-    fn moment(&self, session: SessionId, attempt: &Attempt, modes: Modes) -> Moment {
+    fn statement_context(
+        &self,
+        session: SessionId,
+        attempt: &Attempt,
+        modes: TransactionModes,
+    ) -> StatementContext {
         let state = self.store.session(session);
-        Moment {
+        StatementContext {
             transaction_micros: state
                 .transaction
                 .map_or(attempt.start_micros, |t| t.start_micros),
@@ -531,15 +543,15 @@ impl Postgres {
     pub(crate) fn first_snapshot(
         &mut self,
         session: SessionId,
-        modes: Modes,
-    ) -> Result<Snapshot, Halt> {
+        modes: TransactionModes,
+    ) -> Result<Snapshot, Interrupt> {
         let keeps = matches!(
             modes.isolation,
             Isolation::RepeatableRead | Isolation::Serializable
         );
-        if self.store.waits_for_safety(session) {
-            match self.store.safety(session) {
-                None => return Err(Halt::Wait(Waiting::Safety)),
+        if self.store.waits_for_safe_snapshot(session) {
+            match self.store.snapshot_safety(session) {
+                None => return Err(Interrupt::Wait(WaitReason::SafeSnapshot)),
                 Some(safe) => {
                     self.store.ssi_leave(session);
                     if !safe {
@@ -559,7 +571,7 @@ impl Postgres {
             Some(snapshot) => return Ok(self.store.renew_snapshot(session, snapshot)),
             None if keeps => {
                 let snapshot = self.store.take_snapshot(session);
-                self.store.snapshot_persists();
+                self.store.record_long_lived_snapshot();
                 Some(snapshot)
             }
             None => None,
@@ -573,16 +585,16 @@ impl Postgres {
         if let Some(snapshot) = snapshot
             && modes.isolation == Isolation::Serializable
         {
-            let Modes {
+            let TransactionModes {
                 read_only,
                 deferrable,
                 ..
             } = modes;
-            self.store.note_every_order();
+            self.store.mark_all_orders_observed();
             self.store
                 .ssi_begin(session, snapshot.csn, read_only, deferrable);
-            if self.store.waits_for_safety(session) {
-                return Err(Halt::Wait(Waiting::Safety));
+            if self.store.waits_for_safe_snapshot(session) {
+                return Err(Interrupt::Wait(WaitReason::SafeSnapshot));
             }
         }
         Ok(snapshot.unwrap_or(Snapshot { csn: 0, cid: 0 }))
@@ -593,38 +605,42 @@ impl Postgres {
         &mut self,
         session: SessionId,
         attempt: &mut Attempt,
-        which: impl Fn(&Deferred) -> bool,
-    ) -> Result<(), Halt> {
+        which: impl Fn(&DeferredCheck) -> bool,
+    ) -> Result<(), Interrupt> {
         if self.store.session(session).deferred.is_empty() {
             return Ok(());
         }
         let all = Rc::clone(&self.store.session(session).deferred);
-        let now: Vec<Deferred> = all.iter().filter(|d| which(d)).cloned().collect();
+        let now: Vec<DeferredCheck> = all.iter().filter(|d| which(d)).cloned().collect();
         if now.is_empty() {
             return Ok(());
         }
         let modes = self.modes(session);
         let snapshot = self.first_snapshot(session, modes)?;
-        let moment = self.moment(session, attempt, modes);
+        let context = self.statement_context(session, attempt, modes);
         let schema = self.schema(session);
         let mut exec = Exec::new(
             &mut self.store,
-            &mut attempt.run,
+            &mut attempt.journal,
             snapshot,
-            moment,
+            context,
             schema,
             Rc::default(),
         );
         let result = exec.fire_deferred(&now);
-        result.map_err(|stop| halt(stop, None, &attempt.run))?;
+        result.map_err(|stop| to_interrupt(stop, None, &attempt.journal))?;
         let state = self.store.session_mut(session);
         Rc::make_mut(&mut state.deferred).retain(|d| !which(d));
         Ok(())
     }
 
     /// Commits the open transaction.
-    pub(crate) fn commit(&mut self, session: SessionId, attempt: &mut Attempt) -> Result<(), Halt> {
-        self.check_end(session, attempt, |_| Ok(()))?;
+    pub(crate) fn commit(
+        &mut self,
+        session: SessionId,
+        attempt: &mut Attempt,
+    ) -> Result<(), Interrupt> {
+        self.pre_commit_checks(session, attempt, |_| Ok(()))?;
         self.store.commit_block(session);
         Ok(())
     }
@@ -635,8 +651,8 @@ impl Postgres {
         session: SessionId,
         identifier: &Arc<str>,
         attempt: &mut Attempt,
-    ) -> Result<(), Halt> {
-        self.check_end(session, attempt, |store| {
+    ) -> Result<(), Interrupt> {
+        self.pre_commit_checks(session, attempt, |store| {
             store.check_prepare(session, identifier)
         })?;
         self.store.prepare_block(session, identifier);
@@ -645,17 +661,17 @@ impl Postgres {
 
     /// What a transaction must pass before it can be committed: deferred checks, those of
     /// SERIALIZABLE, and then what else there is.
-    fn check_end(
+    fn pre_commit_checks(
         &mut self,
         session: SessionId,
         attempt: &mut Attempt,
         last: impl FnOnce(&mut Store) -> Result<(), DbError>,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), Interrupt> {
         let checked = self
             .run_deferred(session, attempt, |_| true)
             .and_then(|()| Ok(self.store.ssi_prepare(session)?))
             .and_then(|()| Ok(last(&mut self.store)?));
-        if let Err(Halt::Error(_)) = &checked {
+        if let Err(Interrupt::Error(_)) = &checked {
             // A commit that fails is a rollback, and the block is over.
             self.store.abort_block(session);
         }
@@ -671,23 +687,23 @@ impl Postgres {
         args: &[Arc<str>],
         parsed: &Parsed,
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         let prepared = self.store.session(session).prepared.get(name).cloned();
         let Some(prepared) = prepared else {
             return Err(errors::undefined_prepared(name).into());
         };
         let mut values = Vec::with_capacity(args.len());
         for arg in args {
-            values.push(self.constant(session, arg, attempt)?);
+            values.push(self.eval_argument(session, arg, attempt)?);
         }
         let statements = self.script(&prepared.statement)?;
         match &statements[..] {
             [statement] => {
                 let statement = Rc::clone(statement);
-                let result = self.data(session, &statement, &values, attempt);
+                let result = self.run_data_statement(session, &statement, &values, attempt);
                 match result {
                     // A parameter has no value.
-                    Err(Halt::Error(error)) if matches!(&*error.code, "42P02" | "08P01") => {
+                    Err(Interrupt::Error(error)) if matches!(&*error.code, "42P02" | "08P01") => {
                         Err(errors::wrong_parameter_count(name).into())
                     }
                     result => result,
@@ -704,12 +720,12 @@ impl Postgres {
 
 impl Postgres {
     /// The value of an argument of `EXECUTE`: an expression without rows, which cannot wait.
-    fn constant(
+    fn eval_argument(
         &mut self,
         session: SessionId,
         text: &str,
         attempt: &Attempt,
-    ) -> Result<Value, Halt> {
+    ) -> Result<Value, Interrupt> {
         let statements = self.script(&format!("SELECT {text}"))?;
         let [statement] = &statements[..] else {
             return Err(DbError::unsupported("this argument of EXECUTE", None).into());
@@ -720,7 +736,7 @@ impl Postgres {
             ..Attempt::first(session, attempt.start_micros)
         };
         let before = self.store.xact(session).snapshots.len();
-        let reply = self.data(session, &statement, &[], &mut inner)?;
+        let reply = self.run_data_statement(session, &statement, &[], &mut inner)?;
         let kept = self.store.session(session).transaction;
         let kept = usize::from(kept.is_some_and(|t| t.snapshot.is_some()));
         self.store.keep_snapshots(session, before.max(kept));
@@ -728,14 +744,14 @@ impl Postgres {
     }
 }
 
-fn halt(stop: Stop, sleeps_until: Option<i64>, run: &Run) -> Halt {
+fn to_interrupt(stop: Stop, sleeps_until: Option<i64>, run: &StatementJournal) -> Interrupt {
     match stop {
-        Stop::Wait => Halt::Wait(match (sleeps_until, run.position()) {
-            (Some(until), _) => Waiting::Sleep(until),
-            (None, Some(crate::Suspended::Pause(version))) => Waiting::Pause(*version),
-            (None, _) => Waiting::Lock,
+        Stop::Wait => Interrupt::Wait(match (sleeps_until, run.suspended_state()) {
+            (Some(until), _) => WaitReason::Sleep(until),
+            (None, Some(crate::Suspended::Pause(version))) => WaitReason::Pause(*version),
+            (None, _) => WaitReason::Lock,
         }),
-        Stop::Error(error) => Halt::Error(error),
+        Stop::Error(error) => Interrupt::Error(error),
     }
 }
 
@@ -763,10 +779,10 @@ fn argument_type(value: &Value) -> Type {
 }
 
 /// 25006 for a statement that changes data, or takes row locks, in a read-only transaction.
-pub(crate) fn refuse_writing(planned: &Planned) -> Result<(), DbError> {
+pub(crate) fn reject_writes(planned: &Planned) -> Result<(), DbError> {
     let command = match &planned.plan.kind {
         PlanKind::Query(_) => match planned.info.locks_rows {
-            Some(strength) => locking_query(strength),
+            Some(strength) => locking_command_name(strength),
             // A data-modifying WITH is named by the statement that it stands in.
             None if planned.info.writes => "SELECT",
             None => return Ok(()),

@@ -5,7 +5,9 @@ use rowlock_model::{Row, Value};
 
 use super::object::{Key, Object, name};
 use super::write::UniqueState;
-use crate::{Entry, LockMode, RelId, Run, Snapshot, Stop, Store, Suspended, Tag, Xid, conflicts};
+use crate::{
+    Entry, LockMode, RelId, Snapshot, StatementJournal, Stop, Store, Suspended, Tag, Xid, conflicts,
+};
 
 impl Store {
     /// Whether the open transaction of a session has changed the schema.
@@ -38,18 +40,18 @@ impl Store {
     ///
     /// # Panics
     /// If the journal has something else here.
-    pub(crate) fn outlast_others(
+    pub(crate) fn wait_for_older_transactions(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         table: RelId,
         reads: bool,
     ) -> Result<(), Stop> {
-        let stays = |store: &Self, other: SessionId| {
-            let modes = store.modes_listed(other, Tag::Relation(table));
+        let must_wait_for = |store: &Self, other: SessionId| {
+            let modes = store.held_modes(other, Tag::Relation(table));
             let xact = store.xact(other);
             xact.is_open()
                 && match xact.wait.as_ref().map(|wait| wait.tag) {
-                    _ if !reads => conflicts(LockMode::Share).meets(modes),
+                    _ if !reads => conflicts(LockMode::Share).intersects(modes),
                     // The server knows its own kind, and does not wait for that.
                     Some(Tag::Virtual(_)) => false,
                     // A statement is analysed, and waits for its tables, under a snapshot.
@@ -58,10 +60,10 @@ impl Store {
                 }
         };
         let own = run.session;
-        self.view_is_read();
+        self.record_view_read();
         let listed = run.once_value(|| {
             let others = self.sessions().filter(|other| *other != own);
-            let listed = others.filter(|other| stays(self, *other));
+            let listed = others.filter(|other| must_wait_for(self, *other));
             Ok(Value::text(
                 listed.map(|other| char::from(other.0)).collect::<String>(),
             ))
@@ -75,7 +77,7 @@ impl Store {
         };
         let listed = listed.chars().filter_map(|c| u8::try_from(c).ok());
         for other in listed.map(SessionId) {
-            if stays(self, other) {
+            if must_wait_for(self, other) {
                 self.wait_for_transaction(run.session, other);
                 return Err(run.suspend(Suspended::Unique(UniqueState)));
             }
@@ -86,15 +88,15 @@ impl Store {
 
     /// Whether a statement that waits has written rows and may write to this table. Its journal has no entries for an
     /// index that comes now.
-    pub(crate) fn is_half_written(&self, table: RelId) -> bool {
+    pub(crate) fn has_blocked_writer(&self, table: RelId) -> bool {
         (0..self.session_count()).map(SessionId).any(|session| {
             let mut entries = self
                 .session(session)
-                .flight
+                .pending
                 .iter()
-                .flat_map(|flight| flight.run.entries());
-            self.modes_listed(session, Tag::Relation(table))
-                .has(LockMode::RowExclusive)
+                .flat_map(|flight| flight.journal.entries());
+            self.held_modes(session, Tag::Relation(table))
+                .contains(LockMode::RowExclusive)
                 && entries.any(|entry| matches!(entry, Entry::Insert(_) | Entry::Write(_)))
         })
     }
@@ -115,10 +117,10 @@ impl Store {
     }
 }
 
-impl Run {
+impl StatementJournal {
     /// Whether the statement waits for a table's lock, and has only been granted such so far.
     pub(crate) fn waits_for_table(&self) -> bool {
-        let is_lock = matches!(self.position(), Some(Suspended::Lock(..)));
+        let is_lock = matches!(self.suspended_state(), Some(Suspended::Lock(..)));
         let granted = |entry: &Entry| matches!(entry, Entry::Granted(_));
         is_lock && self.entries().iter().all(granted)
     }

@@ -192,7 +192,7 @@ impl Schema {
     /// The id of a table, index or sequence.
     pub(crate) fn id(&self, schema: Option<&str>, name: &str) -> Option<RelId> {
         use catalog::Catalog as _;
-        match self.stored(schema, name) {
+        match self.user_relation(schema, name) {
             Some(Relation::Table(table)) => Some(table.id),
             Some(Relation::Sequence(sequence)) => Some(sequence.id),
             Some(Relation::Index(id)) => Some(id),
@@ -211,7 +211,11 @@ impl Schema {
     }
 
     /// What `find` finds in a schema, or in the first one of the search path where it finds anything.
-    fn along<T>(&self, schema: Option<&str>, mut find: impl FnMut(&str) -> Option<T>) -> Option<T> {
+    fn search_schemas<T>(
+        &self,
+        schema: Option<&str>,
+        mut find: impl FnMut(&str) -> Option<T>,
+    ) -> Option<T> {
         match (schema, &self.path) {
             (Some(TEMPORARY), path) => find(path.as_deref()?.first()?),
             (Some(schema), _) => find(schema),
@@ -221,9 +225,9 @@ impl Schema {
     }
 
     /// A relation that users have made.
-    fn stored(&self, schema: Option<&str>, name: &str) -> Option<Relation> {
+    fn user_relation(&self, schema: Option<&str>, name: &str) -> Option<Relation> {
         use catalog::Catalog as _;
-        self.along(schema, |schema| {
+        self.search_schemas(schema, |schema| {
             let mut tables = self.tables.values();
             if let Some(table) = tables.find(|t| &*t.name == name && &*t.schema == schema) {
                 return Some(Relation::Table(Arc::clone(table)));
@@ -237,13 +241,13 @@ impl Schema {
     }
 
     /// The relation whose name a text holds, with its schema or without.
-    pub(crate) fn named(&self, text: &str) -> Option<Relation> {
+    pub(crate) fn resolve_relation(&self, text: &str) -> Option<Relation> {
         let (schema, name) = rowlock_sql_postgres::plan::qualified::split(text);
         catalog::Catalog::relation(self, schema.as_deref(), &name)
     }
 
     /// The name of a relation as `regclass` prints it.
-    pub(crate) fn shown_name(&self, id: RelId) -> Option<Arc<str>> {
+    pub(crate) fn regclass_name(&self, id: RelId) -> Option<Arc<str>> {
         let name = self.name(id)?;
         let sequences = self.sequences.values().map(|s| (s.id, &s.schema));
         let tables = self.tables.values().map(|t| (t.id, &t.schema));
@@ -251,11 +255,11 @@ impl Schema {
         let indexes = indexes.flat_map(|t| t.indexes.iter().map(|index| (index.id, &t.schema)));
         let mut all = tables.chain(sequences).chain(indexes);
         let schema = all.find(|(known, _)| *known == id).map(|(_, s)| &**s);
-        Some(rowlock_sql_postgres::plan::qualified::shown(self, schema, &name).into())
+        Some(rowlock_sql_postgres::plan::qualified::regclass_name(self, schema, &name).into())
     }
 
     /// The schema as a session sees it that looks for names along `path`.
-    pub(crate) fn along_path(&self, path: Arc<[Arc<str>]>) -> Schema {
+    pub(crate) fn with_search_path(&self, path: Arc<[Arc<str>]>) -> Schema {
         Schema {
             path: Some(path),
             ..self.clone()
@@ -275,7 +279,7 @@ impl Schema {
     }
 
     /// Whether a foreign key refers to a table. Asked for each row that is written.
-    pub(crate) fn is_referred_to(&self, parent: RelId) -> bool {
+    pub(crate) fn has_referencing_keys(&self, parent: RelId) -> bool {
         let refers = |key: &catalog::ForeignKey| key.parent == parent && !key.inherited;
         let mut tables = self.tables.values();
         tables.any(|table| table.foreign_keys.iter().any(refers))
@@ -316,7 +320,7 @@ impl catalog::Catalog for Schema {
     }
 
     fn creation_schema(&self) -> Option<Arc<str>> {
-        self.along(None, |schema| {
+        self.search_schemas(None, |schema| {
             // The temporary one leads the path only for what is looked up.
             (self.has_schema(schema) && !schema.starts_with(TEMPORARY)).then(|| schema.into())
         })
@@ -325,11 +329,11 @@ impl catalog::Catalog for Schema {
     fn routines(&self, schema: Option<&str>, name: &str) -> Vec<Arc<Routine>> {
         let mut found: Vec<Arc<Routine>> = Vec::new();
         // Those further back in the path are hidden by ones with the same arguments only.
-        self.along(schema, |schema| {
+        self.search_schemas(schema, |schema| {
             let routines = self.routines.values();
             let named = routines.filter(|r| &*r.name == name && &*r.schema == schema);
             for routine in named {
-                if found.iter().all(|known| !known.has_args_of(routine)) {
+                if found.iter().all(|known| !known.has_same_arg_types(routine)) {
                     found.push(Arc::clone(routine));
                 }
             }
@@ -356,7 +360,7 @@ impl catalog::Catalog for Schema {
             let view = crate::exec::view(&format!("information_schema.{name}"))?;
             return Some(Relation::Virtual(view));
         }
-        self.stored(schema, name)
+        self.user_relation(schema, name)
     }
 
     fn table(&self, id: RelationId) -> Option<Arc<Table>> {
@@ -364,7 +368,7 @@ impl catalog::Catalog for Schema {
     }
 
     fn index(&self, schema: Option<&str>, name: &str) -> Option<(Arc<Table>, usize)> {
-        self.along(schema, |schema| {
+        self.search_schemas(schema, |schema| {
             let mut tables = self.tables.values().filter(|t| &*t.schema == schema);
             tables.find_map(|table| {
                 let at = table.indexes.iter().position(|i| &*i.name == name)?;
@@ -374,15 +378,15 @@ impl catalog::Catalog for Schema {
     }
 
     fn unfinished_index(&self, schema: Option<&str>, name: &str) -> Option<Arc<Table>> {
-        self.along(schema, |schema| {
+        self.search_schemas(schema, |schema| {
             let mut tables = self.tables.values().filter(|t| &*t.schema == schema);
-            let found = tables.find(|t| t.unfinished.iter().any(|n| &**n == name));
+            let found = tables.find(|t| t.unfinished_indexes.iter().any(|n| &**n == name));
             found.map(Arc::clone)
         })
     }
 
     fn sequence(&self, schema: Option<&str>, name: &str) -> Option<Arc<Sequence>> {
-        self.along(schema, |schema| {
+        self.search_schemas(schema, |schema| {
             let mut sequences = self.sequences.values();
             let found = sequences.find(|s| &*s.name == name && &*s.schema == schema);
             found.map(Arc::clone)
@@ -390,7 +394,7 @@ impl catalog::Catalog for Schema {
     }
 
     fn enum_type(&self, schema: Option<&str>, name: &str) -> Option<Arc<EnumType>> {
-        self.along(schema, |schema| {
+        self.search_schemas(schema, |schema| {
             let mut enums = self.enums.values();
             let found = enums.find(|e| &*e.name == name && &*e.schema == schema);
             found.map(Arc::clone)
@@ -433,8 +437,12 @@ impl Catalog {
     }
 
     /// Another session whose open transaction has made something of this name.
-    pub(crate) fn maker(&self, name: &NewName<'_>, session: SessionId) -> Option<SessionId> {
-        let named = |schema: &Schema| schema.holder(name);
+    pub(crate) fn concurrent_creator(
+        &self,
+        name: &NewName<'_>,
+        session: SessionId,
+    ) -> Option<SessionId> {
+        let named = |schema: &Schema| schema.existing_object(name);
         let known = named(&self.committed);
         let mut others = self.overlays.iter().filter(|(other, overlay)| {
             let made = named(&overlay.view);
@@ -444,12 +452,16 @@ impl Catalog {
     }
 
     /// How often a row was changed for good.
-    pub(crate) fn changes_of(&self, row: CatalogRow) -> u32 {
+    pub(crate) fn change_count(&self, row: CatalogRow) -> u32 {
         self.changes.get(&row).copied().unwrap_or(0)
     }
 
     /// Another session whose open transaction has changed a row.
-    pub(crate) fn changer(&self, row: CatalogRow, session: SessionId) -> Option<SessionId> {
+    pub(crate) fn concurrent_updater(
+        &self,
+        row: CatalogRow,
+        session: SessionId,
+    ) -> Option<SessionId> {
         let changes = |overlay: &Overlay| overlay.edits.iter().any(|(_, e)| e.row() == Some(row));
         let mut others = self.overlays.iter();
         let found = others.find(|(other, overlay)| **other != session && changes(overlay));
@@ -463,7 +475,7 @@ impl Catalog {
     }
 
     /// What the open transaction of one session has done belongs to another from now on.
-    pub(crate) fn hand_over(&mut self, from: SessionId, to: SessionId) {
+    pub(crate) fn transfer_edits(&mut self, from: SessionId, to: SessionId) {
         if let Some(overlay) = self.overlays.remove(&from) {
             self.overlays.insert(to, overlay);
         }
@@ -522,7 +534,7 @@ impl Catalog {
     }
 
     /// Whether some session has changed the schema and not committed it.
-    pub(crate) fn names_sessions(&self) -> bool {
+    pub(crate) fn references_sessions(&self) -> bool {
         !self.overlays.is_empty()
     }
 
@@ -557,7 +569,7 @@ pub(crate) enum NewName<'a> {
 
 impl Schema {
     /// What has a name already.
-    pub(crate) fn holder(&self, name: &NewName<'_>) -> Option<RelationId> {
+    pub(crate) fn existing_object(&self, name: &NewName<'_>) -> Option<RelationId> {
         use catalog::Catalog as _;
         match *name {
             NewName::Relation(schema, name) => self.id(Some(schema), name),
@@ -567,7 +579,7 @@ impl Schema {
             }),
             NewName::Namespace(name) => self.schemas.get(name).copied(),
             NewName::Routine(new) => {
-                let known = self.routines.values().find(|r| r.is_same(new));
+                let known = self.routines.values().find(|r| r.has_same_signature(new));
                 known.map(|routine| RelationId(routine.id.0))
             }
         }

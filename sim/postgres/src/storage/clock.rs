@@ -5,71 +5,74 @@
 //! which [`rowlock_engine::clock`] hears.
 
 use rowlock_engine::clock;
-use rowlock_engine::database::{Answer, Matters, Progress, Request};
-use rowlock_model::{Reply, Value};
+use rowlock_engine::database::{Abstraction, Progress, Request, Response};
+use rowlock_model::{QueryResult, Value};
 
 use crate::Store;
 
 impl Store {
     /// Sets what the time counts for.
-    pub(crate) fn set_clock(&mut self, matters: Matters) {
-        self.world.set_clock(matters);
-        if self.watches_clock() && self.schema_has_instants() {
-            self.world.show_clock();
+    pub(crate) fn set_clock(&mut self, abstraction: Abstraction) {
+        self.world.set_clock_abstraction(abstraction);
+        if self.tracks_clock() && self.schema_has_timestamps() {
+            self.world.mark_clock_observed();
         }
     }
 
     #[inline]
-    fn watches_clock(&self) -> bool {
-        matches!(self.world.clock(), Matters::Watched | Matters::IfSeen)
+    fn tracks_clock(&self) -> bool {
+        matches!(
+            self.world.clock_abstraction(),
+            Abstraction::ExactTracked | Abstraction::UntilObserved
+        )
     }
 
     /// Whether a default, a constraint, an index or a partition is about a certain time. Asked once; the
     /// printed schema has all of them.
-    fn schema_has_instants(&self) -> bool {
+    fn schema_has_timestamps(&self) -> bool {
         let schema = format!("{:?}", self.catalog_unrecorded().view(None).0);
         schema.contains("Timestamp(") || schema.contains("TimestampTz(")
     }
 
     /// Something begins that may depend on what time it is.
-    pub(crate) fn note_clock(&mut self) {
-        if self.watches_clock() {
-            self.world.show_clock();
+    pub(crate) fn mark_clock_observed(&mut self) {
+        if self.tracks_clock() {
+            self.world.mark_clock_observed();
         }
     }
 
     /// Before a request is carried out.
     #[inline]
-    pub(crate) fn begin_looking(&mut self, request: &Request) {
-        if !self.watches_clock() {
+    pub(crate) fn begin_clock_tracking(&mut self, request: &Request) {
+        if !self.tracks_clock() {
             return;
         }
-        clock::was_seen();
+        clock::take_observed();
         if let Request::Exec(_, args) = request
-            && args.iter().any(Value::is_instant)
+            && args.iter().any(Value::has_finite_timestamp)
         {
-            self.world.show_clock();
+            self.world.mark_clock_observed();
         }
     }
 
     /// After a request was carried out as far as `progress` says. Who `only_asks` whether there is a row
     /// does not look at it.
     #[inline(always)]
-    pub(crate) fn end_looking(&mut self, progress: &Progress, only_asks: bool) {
-        if !self.watches_clock() {
+    pub(crate) fn end_clock_tracking(&mut self, progress: &Progress, existence_only: bool) {
+        if !self.tracks_clock() {
             return;
         }
-        let shows = |reply: &Reply| {
+        let has_timestamp = |reply: &QueryResult| {
             let mut values = reply.rows.iter().flat_map(|row| row.iter());
-            !only_asks && values.any(Value::is_instant)
+            !existence_only && values.any(Value::has_finite_timestamp)
         };
-        let answered = match progress {
-            Progress::Done(Answer::Exec(Ok(reply))) => shows(reply),
-            Progress::Done(Answer::Batch(Ok(batch))) => batch.replies.iter().any(shows),
+        let returned_timestamp = match progress {
+            Progress::Done(Response::Exec(Ok(reply))) => has_timestamp(reply),
+            Progress::Done(Response::Batch(Ok(batch))) => batch.replies.iter().any(has_timestamp),
             _ => false,
         };
-        if clock::was_seen() || answered {
-            self.world.show_clock();
+        if clock::take_observed() || returned_timestamp {
+            self.world.mark_clock_observed();
         }
     }
 }

@@ -10,11 +10,13 @@ use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
 use super::object::{Key, name};
-use super::version::{Birth, Death, Hold};
-use crate::txn::ssi::{Filled, row_size};
-use crate::txn::xact::Relations;
-use crate::{Entry, Holder, Object, RelId, Run, Snapshot, Store, Version, VersionId, Xid};
-use rowlock_engine::trace::Trace;
+use super::version::{Creation, Deletion, Hold};
+use crate::txn::ssi::{PageFill, row_size};
+use crate::txn::xact::RelationChanges;
+use crate::{
+    Entry, Holder, Object, RelId, Snapshot, StatementJournal, Store, Version, VersionId, Xid,
+};
+use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::world::{Digest, Slot, World};
 
 /// The versions of a table, in physical order.
@@ -27,7 +29,7 @@ pub struct Heap {
     /// Its indexes.
     pub indexes: SmallVec<[RelId; 4]>,
     /// How far it is filled.
-    pub filled: Filled,
+    pub filled: PageFill,
 }
 
 impl Heap {
@@ -39,11 +41,11 @@ impl Heap {
             if let Some(Object::Index(index)) =
                 world.find(Key::Index(*index)).map(|slot| world.read(slot))
             {
-                digest.word(u64::from(index.rooted));
+                digest.word(u64::from(index.has_root));
             }
         }
         if world.hides_order_of(self.rel.0) {
-            digest.wide(self.contents(world));
+            digest.wide(self.unordered_digest(world));
             return;
         }
         for item in &self.items {
@@ -68,7 +70,7 @@ impl Heap {
     }
 
     /// All versions, in whatever order: each with the one that replaced it by name.
-    fn contents(&self, world: &World<Object>) -> u128 {
+    fn unordered_digest(&self, world: &World<Object>) -> u128 {
         let versions = || {
             self.items
                 .iter()
@@ -84,7 +86,7 @@ impl Heap {
                     *count += 1;
                     *count - 1
                 }
-                false => equals_among(versions().take(at), version.row_digest()),
+                false => count_equal_rows(versions().take(at), version.row_digest()),
             };
             let mut digest = Digest::new(202);
             digest.word(ordinal);
@@ -97,7 +99,7 @@ impl Heap {
     /// A name of a version that does not depend on the order of rows: its row, and how many versions
     /// with an equal one lie before it. (Versions of one row follow each other in the order in which
     /// they replace each other.)
-    fn name_of(&self, world: &World<Object>, id: VersionId, version: &Version) -> u64 {
+    fn canonical_name(&self, world: &World<Object>, id: VersionId, version: &Version) -> u64 {
         let before = self.items.iter().take_while(|item| **item != id);
         let before = before.filter_map(|item| version_in(world, *item));
         let mut digest = Digest::new(204);
@@ -108,18 +110,18 @@ impl Heap {
     }
 
     /// Whether a version is made, held or ended by somebody, or known by who does not see it.
-    pub(crate) fn names_sessions(&self, world: &World<Object>) -> bool {
+    pub(crate) fn references_sessions(&self, world: &World<Object>) -> bool {
         let mut items = self.items.iter();
-        items.any(|item| matches!(world.read(*item), Object::Version(v) if !v.is_at_rest()))
+        items.any(|item| matches!(world.read(*item), Object::Version(v) if !v.is_settled()))
     }
 
     /// Whether a row has a time in it.
-    pub(crate) fn has_times(&self, world: &World<Object>) -> bool {
+    pub(crate) fn has_timestamps(&self, world: &World<Object>) -> bool {
         let mut versions = self
             .items
             .iter()
             .filter_map(|item| version_in(world, *item));
-        versions.any(|version| version.has_times())
+        versions.any(|version| version.has_timestamps())
     }
 
     /// The rank of the version at a position.
@@ -137,7 +139,7 @@ fn version_in(world: &World<Object>, id: VersionId) -> Option<&Version> {
     }
 }
 
-fn equals_among<'a>(versions: impl Iterator<Item = &'a Version>, row_digest: u128) -> u64 {
+fn count_equal_rows<'a>(versions: impl Iterator<Item = &'a Version>, row_digest: u128) -> u64 {
     versions.filter(|v| v.row_digest() == row_digest).count() as u64
 }
 
@@ -169,10 +171,10 @@ impl Store {
                 rel,
                 items: Vec::new(),
                 indexes: SmallVec::new(),
-                filled: Filled::default(),
+                filled: PageFill::default(),
             }),
         );
-        self.relations_changed(session).created.push(rel);
+        self.relation_changes_mut(session).created.push(rel);
     }
 
     /// Drops a table (with its indexes) or an index or a sequence; takes place when the transaction
@@ -182,11 +184,11 @@ impl Store {
     /// If no transaction is open.
     pub fn drop_relation(&mut self, session: SessionId, rel: RelId) {
         self.world.footprint.write(name::CATALOG);
-        self.relations_changed(session).dropped.push(rel);
+        self.relation_changes_mut(session).dropped.push(rel);
     }
 
     /// What the innermost level of a transaction did to whole relations, to be added to.
-    pub(crate) fn relations_changed(&mut self, session: SessionId) -> &mut Relations {
+    pub(crate) fn relation_changes_mut(&mut self, session: SessionId) -> &mut RelationChanges {
         match self.xact_mut(session).levels.last_mut() {
             Some(level) => level.relations_mut(),
             None => panic!("{session:?} has no transaction"),
@@ -219,7 +221,7 @@ impl Store {
     pub(crate) fn heap_slot(&self, rel: RelId) -> Slot {
         match self.world.find(Key::Heap(rel)) {
             Some(slot) => slot,
-            None => Key::Heap(rel).is_missing(),
+            None => Key::Heap(rel).panic_missing(),
         }
     }
 
@@ -227,7 +229,7 @@ impl Store {
     pub(crate) fn heap(&self, rel: RelId) -> &Heap {
         match self.world.read(self.heap_slot(rel)) {
             Object::Heap(heap) => heap,
-            other => other.is_not("a table"),
+            other => other.panic_wrong_kind("a table"),
         }
     }
 
@@ -235,7 +237,7 @@ impl Store {
         let slot = self.heap_slot(rel);
         match self.world.write(slot) {
             Object::Heap(heap) => heap,
-            other => other.is_not("a table"),
+            other => other.panic_wrong_kind("a table"),
         }
     }
 
@@ -248,7 +250,7 @@ impl Store {
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::table(rel));
         }
-        self.note_order(rel);
+        self.mark_order_observed(rel);
         Items(self.world.share(self.heap_slot(rel)))
     }
 
@@ -261,13 +263,13 @@ impl Store {
             && let Some(heap) = world.find(Key::Heap(found.table))
             && let Object::Heap(heap) = world.read(heap)
         {
-            return heap.name_of(world, version, found);
+            return heap.canonical_name(world, version, found);
         }
-        Store::place_in_order(world, version)
+        Store::heap_rank(world, version)
     }
 
     /// The rank of a version in its heap.
-    pub(crate) fn place_in_order(world: &World<Object>, version: VersionId) -> u64 {
+    pub(crate) fn heap_rank(world: &World<Object>, version: VersionId) -> u64 {
         if !world.is_present(version) {
             return u64::MAX;
         }
@@ -282,14 +284,14 @@ impl Store {
 
     /// The `ctid` of a version, as page and item.
     pub fn ctid(&self, version: VersionId) -> (u32, u32) {
-        self.version(version).place
+        self.version(version).ctid
     }
 
     /// Where the next row of a table goes: on its last page, if there is room. Places of rows that are
     /// gone are not used again, as long as nobody vacuums.
-    fn next_place(&mut self, rel: RelId, size: usize) -> (u32, u32) {
+    fn allocate_ctid(&mut self, rel: RelId, size: usize) -> (u32, u32) {
         let filled = &mut self.heap_mut(rel).filled;
-        *filled = filled.with(size);
+        *filled = filled.with_row(size);
         (filled.page, filled.items)
     }
 
@@ -297,19 +299,23 @@ impl Store {
     #[inline]
     pub fn visible(&self, session: SessionId, snapshot: &Snapshot, version: VersionId) -> bool {
         let version = self.version(version);
-        let born = match version.birth {
-            Birth::Settled => true,
-            Birth::Committed(csn) => csn <= snapshot.csn,
-            Birth::Running { owner, cid } => owner.session == session && cid < snapshot.cid,
+        let created = match version.creation {
+            Creation::Settled => true,
+            Creation::Committed(csn) => csn <= snapshot.csn,
+            Creation::InProgress { owner, cid } => owner.session == session && cid < snapshot.cid,
         };
-        if !born || version.death.is_some_and(|death| death.csn <= snapshot.csn) {
+        if !created
+            || version
+                .deletion
+                .is_some_and(|death| death.csn <= snapshot.csn)
+        {
             return false;
         }
-        let ended_by_self = |holder: &Holder| {
+        let deleted_by_self = |holder: &Holder| {
             holder.owner.session == session
                 && holder.hold.command().is_some_and(|cid| cid < snapshot.cid)
         };
-        !version.holders.iter().any(ended_by_self)
+        !version.holders.iter().any(deleted_by_self)
     }
 
     /// Whether a version is what a command sees that looks at the newest state: made by a committed
@@ -317,14 +323,14 @@ impl Store {
     /// for foreign keys, which look past a REPEATABLE READ snapshot.
     pub fn live(&self, session: Option<SessionId>, version: VersionId) -> bool {
         let version = self.version(version);
-        let born = match version.birth {
-            Birth::Settled | Birth::Committed(_) => true,
-            Birth::Running { owner, .. } => Some(owner.session) == session,
+        let created = match version.creation {
+            Creation::Settled | Creation::Committed(_) => true,
+            Creation::InProgress { owner, .. } => Some(owner.session) == session,
         };
         let ended = |holder: &Holder| {
             Some(holder.owner.session) == session && holder.hold.command().is_some()
         };
-        born && version.death.is_none() && !version.holders.iter().any(ended)
+        created && version.deletion.is_none() && !version.holders.iter().any(ended)
     }
 
     /// Appends a row in the command of `snapshot`. Its index entries are the caller's next business
@@ -334,7 +340,7 @@ impl Store {
     /// If the journal has something else here, or no transaction is open.
     pub fn insert(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         snapshot: &Snapshot,
         rel: RelId,
         row: Row,
@@ -361,34 +367,34 @@ impl Store {
     ) -> VersionId {
         let xmin = self.ensure_xid(session);
         let owner = self.owner(session);
-        let birth = Birth::Running { owner, cid };
+        let birth = Creation::InProgress { owner, cid };
         self.append_as(rel, row, birth, xmin, prev, session)
     }
 
     /// Says that a new version changed no indexed column: it belongs to the chain of `old`, if there
     /// was room for it on the same page.
-    pub fn keep_chain(&mut self, old: VersionId, new: VersionId) {
+    pub fn link_hot_chain(&mut self, old: VersionId, new: VersionId) {
         let root = self.version(old).root;
-        if self.version(new).root != root && self.fits_beside(old, new) {
+        if self.version(new).root != root && self.is_on_same_page(old, new) {
             self.version_mut(new).root = root;
         }
     }
 
     /// A TRUNCATE was rolled back: the table is filled as far as its rows go.
-    pub(crate) fn refill(&mut self, rel: RelId) {
+    pub(crate) fn recompute_fill(&mut self, rel: RelId) {
         let items = self.heap(rel).items.iter();
         let mut rows: Vec<_> = items
-            .map(|item| (self.version(*item).place, Row::clone(self.row(*item))))
+            .map(|item| (self.version(*item).ctid, Row::clone(self.row(*item))))
             .collect();
         rows.sort_by_key(|(place, _)| *place);
-        self.heap_mut(rel).filled = Filled::through(&rows);
+        self.heap_mut(rel).filled = PageFill::from_rows(&rows);
     }
 
     fn append_as(
         &mut self,
         rel: RelId,
         row: Row,
-        birth: Birth,
+        birth: Creation,
         xmin: Xid,
         prev: Option<VersionId>,
         session: SessionId,
@@ -396,18 +402,18 @@ impl Store {
         let counters = self.world.counters_mut();
         counters.position += 1;
         let position = counters.position;
-        self.number_handed_out();
-        self.note_order(rel);
+        self.record_id_change();
+        self.mark_order_observed(rel);
         if self.world.footprint.is_on() && !self.world.hides_order_of(rel.0) {
             self.world.footprint.write(name::tail(rel));
             self.world.footprint.write(name::row_lock(rel, position));
         }
-        if self.world.trace.wants_rows() {
+        if self.world.trace.traces_rows() {
             let old = prev.map(|old| Row::clone(self.row(old)));
             let new = Some(Row::clone(&row));
             self.world.trace.push(
                 session,
-                Trace::Write {
+                TraceEvent::Write {
                     table: rel.0,
                     old,
                     new,
@@ -415,7 +421,7 @@ impl Store {
             );
         }
         let size = row_size(&row);
-        let place = self.next_place(rel, size);
+        let place = self.allocate_ctid(rel, size);
         let version = Version {
             table: rel,
             heap: self.heap_slot(rel),
@@ -424,20 +430,20 @@ impl Store {
             row_digest: OnceCell::new(),
             size,
             row,
-            birth,
+            creation: birth,
             xmin,
             holders: SmallVec::new(),
-            death: None,
+            deletion: None,
             speculative: false,
             next: None,
             prev,
-            place,
+            ctid: place,
             xmax: prev.and_then(|old| self.carried_xmax(old)),
         };
         let id = self.world.create(None, Object::Version(version));
         let heap = self.heap_mut(rel);
         heap.items.push(id);
-        self.note_touched(session, id);
+        self.record_touched(session, id);
         id
     }
 
@@ -446,7 +452,7 @@ impl Store {
     pub(crate) fn remove_version(&mut self, id: VersionId) {
         let version = self.version(id);
         let rel = version.table;
-        let (prev, next, death) = (version.prev, version.next, version.death);
+        let (prev, next, death) = (version.prev, version.next, version.deletion);
         // Others may hold locks on a version whose maker rolls back, or replaced it itself.
         for at in 0..version.holders.len() {
             self.forget_touched(self.version(id).holders[at].owner.session, id);
@@ -461,7 +467,7 @@ impl Store {
                 prev.absorb(death);
             }
         }
-        self.forget_awaited(id);
+        self.remove_version_from_waits(id);
         let heap = self.heap_mut(rel);
         let rank = heap.items.iter().position(|item| *item == id);
         heap.items.remove(rank.expect("a version is in its heap"));
@@ -483,9 +489,13 @@ impl Store {
         for item in self.scan(rel).iter() {
             let old = self.row(*item).clone();
             if let Some(row) = change(&old) {
-                self.world.trace.push(session, Trace::Lost("ALTER TABLE"));
+                self.world
+                    .trace
+                    .push(session, TraceEvent::Untraced("ALTER TABLE"));
                 self.set_row(*item, row);
-                self.relations_changed(session).rewritten.push((*item, old));
+                self.relation_changes_mut(session)
+                    .rewritten
+                    .push((*item, old));
             }
         }
     }
@@ -495,19 +505,21 @@ impl Store {
     pub fn truncate(&mut self, session: SessionId, snapshot: &Snapshot, rel: RelId) {
         let xid = self.ensure_xid(session);
         let owner = self.owner(session);
-        self.world.trace.push(session, Trace::Lost("TRUNCATE"));
-        self.heap_mut(rel).filled = Filled::default();
+        self.world
+            .trace
+            .push(session, TraceEvent::Untraced("TRUNCATE"));
+        self.heap_mut(rel).filled = PageFill::default();
         for item in self.scan(rel).iter() {
             let version = self.version_mut(*item);
-            if version.ender().is_none() {
+            if version.pending_modifier().is_none() {
                 version.add_holder(Holder {
                     owner,
                     xid,
                     hold: Hold::Delete(snapshot.cid),
                 });
-                self.note_touched(session, *item);
+                self.record_touched(session, *item);
             }
-            self.relations_changed(session).truncated.push(*item);
+            self.relation_changes_mut(session).truncated.push(*item);
         }
     }
 }
@@ -515,9 +527,9 @@ impl Store {
 impl Version {
     /// The version that replaced this one is taken out of the chain: its end becomes part of this
     /// one's.
-    fn absorb(&mut self, end: Death) {
+    fn absorb(&mut self, end: Deletion) {
         let strength = end.strength;
-        if let Some(death) = &mut self.death {
+        if let Some(death) = &mut self.deletion {
             death.strength = death.strength.max(strength);
             death.moved |= end.moved;
             return;

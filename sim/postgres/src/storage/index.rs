@@ -19,7 +19,7 @@ pub type Key = Rc<[Value]>;
 
 /// How an index orders its keys and what it forbids.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IndexShape {
+pub struct IndexSpec {
     /// The index.
     pub rel: RelId,
     /// The table.
@@ -46,18 +46,18 @@ pub struct IndexEntry {
 #[derive(Clone, Debug)]
 pub struct Index {
     /// Its shape.
-    pub shape: IndexShape,
+    pub spec: IndexSpec,
     /// Its entries.
     pub entries: Vec<IndexEntry>,
     /// It has had an entry: there is a page.
-    pub rooted: bool,
+    pub has_root: bool,
 }
 
 impl Index {
     /// Compares two keys, or a key and a prefix of one, as this index orders them.
     #[inline]
     pub fn compare(&self, a: &[Value], b: &[Value]) -> Ordering {
-        compare_keys(a, b, &self.shape.order)
+        compare_keys(a, b, &self.spec.order)
     }
 
     /// The ranks of the entries whose key starts with `prefix`.
@@ -72,24 +72,24 @@ impl Index {
     }
 
     /// The entries whose key starts with `prefix`.
-    pub(crate) fn equal(&self, prefix: &[Value]) -> &[IndexEntry] {
+    pub(crate) fn matching_entries(&self, prefix: &[Value]) -> &[IndexEntry] {
         &self.entries[self.span(prefix)]
     }
 
     /// Whether an equal key would be refused.
     #[inline]
-    pub(crate) fn forbids(&self, key: &[Value]) -> bool {
-        let distinct = !self.shape.nulls_not_distinct && key.iter().any(Value::is_null);
-        self.shape.unique && !distinct
+    pub(crate) fn enforces_unique(&self, key: &[Value]) -> bool {
+        let distinct = !self.spec.nulls_not_distinct && key.iter().any(Value::is_null);
+        self.spec.unique && !distinct
     }
 }
 
 /// Somebody looks for a key that no two rows may have. It names an object in footprints, and such names stay
 /// as they are when time goes on.
 #[inline]
-pub(crate) fn see_key(key: &[Value]) {
-    if key.iter().any(Value::is_instant) {
-        clock::see();
+pub(crate) fn mark_key_observed(key: &[Value]) {
+    if key.iter().any(Value::has_finite_timestamp) {
+        clock::mark_observed();
     }
 }
 
@@ -99,18 +99,18 @@ impl Store {
     ///
     /// # Panics
     /// If the number is taken, the table is missing, or no transaction is open.
-    pub fn create_index(&mut self, session: SessionId, shape: IndexShape) {
+    pub fn create_index(&mut self, session: SessionId, spec: IndexSpec) {
         self.world.footprint.write(name::CATALOG);
-        let (rel, table) = (shape.rel, shape.table);
+        let (rel, table) = (spec.rel, spec.table);
         let index = Index {
-            shape,
+            spec,
             entries: Vec::new(),
-            rooted: false,
+            has_root: false,
         };
         self.world
             .create(Some(ObjectKey::Index(rel)), Object::Index(index));
         self.heap_mut(table).indexes.push(rel);
-        self.relations_changed(session).created.push(rel);
+        self.relation_changes_mut(session).created.push(rel);
     }
 
     /// Adds an entry without any check, while building an index on a table that has rows.
@@ -120,7 +120,7 @@ impl Store {
     pub fn index_build(&mut self, rel: RelId, key: Key, version: VersionId) {
         let position = self.version(version).position;
         let index = self.index(rel);
-        let rooted = index.rooted;
+        let rooted = index.has_root;
         // Equal keys stand in physical order, and most versions are new.
         let Range { start, end } = index.span(&key);
         let later = index.entries[start..end].iter().rev();
@@ -128,9 +128,9 @@ impl Store {
         let at = end - later.count();
         let index = self.index_mut(rel);
         index.entries.insert(at, IndexEntry { key, version });
-        index.rooted = true;
+        index.has_root = true;
         if !rooted {
-            let table = index.shape.table;
+            let table = index.spec.table;
             self.touch_heap(table);
         }
     }
@@ -153,22 +153,22 @@ impl Store {
     /// As [`index_lookup`](Self::index_lookup): the ranks of the entries.
     pub(crate) fn index_search(&mut self, rel: RelId, prefix: &[Value]) -> Range<usize> {
         let index = self.index(rel);
-        let table = index.shape.table;
-        let is_whole = prefix.len() == index.shape.order.len() && index.forbids(prefix);
-        if is_whole {
-            see_key(prefix);
+        let table = index.spec.table;
+        let is_unique_key = prefix.len() == index.spec.order.len() && index.enforces_unique(prefix);
+        if is_unique_key {
+            mark_key_observed(prefix);
         }
         let found = index.span(prefix);
         if self.world.footprint.is_on() {
-            let name = if is_whole {
+            let name = if is_unique_key {
                 name::key(rel, prefix)
             } else {
                 name::table(table)
             };
             self.world.footprint.read(name);
         }
-        if !is_whole {
-            self.note_order(table);
+        if !is_unique_key {
+            self.mark_order_observed(table);
         }
         found
     }
@@ -195,11 +195,11 @@ impl Store {
 
     /// The step reads an index from end to end: it depends on the table.
     pub(crate) fn read_index(&mut self, rel: RelId) {
-        let table = self.index(rel).shape.table;
+        let table = self.index(rel).spec.table;
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::table(table));
         }
-        self.note_order(table);
+        self.mark_order_observed(table);
     }
 
     /// An index.
@@ -214,7 +214,7 @@ impl Store {
     pub fn index(&self, rel: RelId) -> &Index {
         match self.world.read(self.index_slot(rel)) {
             Object::Index(index) => index,
-            other => other.is_not("an index"),
+            other => other.panic_wrong_kind("an index"),
         }
     }
 
@@ -222,7 +222,7 @@ impl Store {
     fn index_slot(&self, rel: RelId) -> Slot {
         match self.world.find(ObjectKey::Index(rel)) {
             Some(slot) => slot,
-            None => ObjectKey::Index(rel).is_missing(),
+            None => ObjectKey::Index(rel).panic_missing(),
         }
     }
 
@@ -230,7 +230,7 @@ impl Store {
         let slot = self.index_slot(rel);
         match self.world.write(slot) {
             Object::Index(index) => index,
-            other => other.is_not("an index"),
+            other => other.panic_wrong_kind("an index"),
         }
     }
 
@@ -246,7 +246,7 @@ impl Store {
         let Some(slot) = self.world.find(ObjectKey::Index(rel)) else {
             return;
         };
-        let table = self.index(rel).shape.table;
+        let table = self.index(rel).spec.table;
         if self.world.find(ObjectKey::Heap(table)).is_some() {
             self.heap_mut(table).indexes.retain(|index| *index != rel);
         }
@@ -261,8 +261,8 @@ impl Store {
             let index = self.index(*rel);
             let mut entries = index.entries.iter();
             let entry = entries.find(|entry| entry.version == version)?;
-            let forbids = index.forbids(&entry.key);
-            forbids.then(|| name::key(*rel, &entry.key))
+            let is_unique = index.enforces_unique(&entry.key);
+            is_unique.then(|| name::key(*rel, &entry.key))
         });
         names.collect()
     }

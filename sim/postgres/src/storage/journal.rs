@@ -82,7 +82,7 @@ pub enum Suspended {
 
 /// The journal of a statement, and how far the present run has got in it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Run {
+pub struct StatementJournal {
     /// The session that runs the statement.
     pub session: SessionId,
     entries: Vec<Entry>,
@@ -92,23 +92,23 @@ pub struct Run {
     scans: usize,
     scan: usize,
     /// How many blocks that catch errors are open.
-    blocks: usize,
+    exception_depth: usize,
     /// The wait has ended with this error, which a block may catch.
     failed: Option<Box<DbError>>,
 }
 
-impl Run {
+impl StatementJournal {
     /// The journal of a statement that starts.
     #[inline]
-    pub fn new(session: SessionId) -> Run {
-        Run {
+    pub fn new(session: SessionId) -> StatementJournal {
+        StatementJournal {
             session,
             entries: Vec::new(),
             cursor: 0,
             suspended: None,
             scans: 0,
             scan: 0,
-            blocks: 0,
+            exception_depth: 0,
             failed: None,
         }
     }
@@ -116,14 +116,14 @@ impl Run {
     /// Becomes the journal of a statement that starts, and keeps its memory.
     #[inline]
     pub(crate) fn reset(&mut self, session: SessionId) {
-        let Run {
+        let StatementJournal {
             session: whose,
             entries,
             cursor,
             suspended,
             scans,
             scan,
-            blocks,
+            exception_depth: blocks,
             failed,
         } = self;
         entries.clear();
@@ -133,12 +133,12 @@ impl Run {
     }
 
     /// How many entries were passed or recorded in this run.
-    pub(crate) fn passed(&self) -> usize {
+    pub(crate) fn entries_consumed(&self) -> usize {
         self.cursor
     }
 
     /// How many scans began in this run.
-    pub(crate) fn scans_begun(&self) -> usize {
+    pub(crate) fn scans_started(&self) -> usize {
         self.scan
     }
 
@@ -173,25 +173,25 @@ impl Run {
     }
 
     /// Forgets the entries that were not passed yet, and the wait.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn discard_unreplayed(&mut self) {
         self.entries.truncate(self.cursor);
         self.suspended = None;
     }
 
     /// A block that catches errors begins; gives its depth.
     pub(crate) fn enter_block(&mut self) -> usize {
-        self.blocks += 1;
-        self.blocks - 1
+        self.exception_depth += 1;
+        self.exception_depth - 1
     }
 
     /// The block at this depth is left, other than by a wait.
     pub(crate) fn leave_block(&mut self, depth: usize) {
-        self.blocks = depth;
+        self.exception_depth = depth;
     }
 
     /// Whether an error that ends the wait may be caught.
     pub(crate) fn may_catch(&self) -> bool {
-        self.blocks > 0 && self.suspended.is_some()
+        self.exception_depth > 0 && self.suspended.is_some()
     }
 
     /// The wait has ended with an error: the primitive that waited will raise it.
@@ -200,7 +200,7 @@ impl Run {
     }
 
     /// Whoever waited has failed.
-    pub(crate) fn give_up(&mut self) {
+    pub(crate) fn clear_wait(&mut self) {
         self.suspended = None;
         self.failed = None;
     }
@@ -214,7 +214,7 @@ impl Run {
     pub fn rewind(&mut self) {
         self.cursor = 0;
         self.scan = 0;
-        self.blocks = 0;
+        self.exception_depth = 0;
     }
 
     /// Whether the next primitive will be answered from the journal.
@@ -292,7 +292,7 @@ impl Run {
     }
 
     /// The position of the primitive that waits, if one does.
-    pub(crate) fn position(&self) -> Option<&Suspended> {
+    pub(crate) fn suspended_state(&self) -> Option<&Suspended> {
         self.suspended.as_ref()
     }
 

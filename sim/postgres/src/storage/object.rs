@@ -41,7 +41,7 @@ impl Object {
     /// Another kind of object was expected in its place.
     #[cold]
     #[inline(never)]
-    pub(crate) fn is_not(&self, expected: &str) -> ! {
+    pub(crate) fn panic_wrong_kind(&self, expected: &str) -> ! {
         panic!("{self:?} stands where {expected} should")
     }
 }
@@ -50,7 +50,7 @@ impl Key {
     /// Something refers to an object that is not there.
     #[cold]
     #[inline(never)]
-    pub(crate) fn is_missing(self) -> ! {
+    pub(crate) fn panic_missing(self) -> ! {
         panic!("there is no {self:?}")
     }
 }
@@ -88,7 +88,7 @@ pub struct Counters {
     /// How many sessions have a request that was begun and has not ended.
     pub busy: u32,
     /// How many snapshots are kept, by all sessions together.
-    pub kept: u32,
+    pub snapshot_count: u32,
     /// Grows with every commit that wrote something, and with the clock.
     pub committed: u64,
     /// The last SERIALIZABLE transaction's number.
@@ -106,9 +106,9 @@ impl world::Object for Object {
     type Counters = Counters;
 
     #[inline(always)]
-    fn number_of(key: &Key) -> Option<usize> {
+    fn dense_index(key: &Key) -> Option<usize> {
         /// Relations beyond this many are looked up by hash.
-        const MOST_RELATIONS: usize = 1 << 12;
+        const MAX_DIRECT_RELATIONS: usize = 1 << 12;
         const RELATIONS_FROM: usize = 2 << 8;
         let (rel, kind) = match key {
             Key::Session(session) => return Some(2 * usize::from(session.0)),
@@ -118,8 +118,8 @@ impl world::Object for Object {
             Key::Sequence(rel) => (rel, 2),
             Key::Lock(_) => return None,
         };
-        let made = rel.0.checked_sub(FIRST_ID)? as usize;
-        (made < MOST_RELATIONS).then_some(RELATIONS_FROM + 3 * made + kind)
+        let ordinal = rel.0.checked_sub(FIRST_ID)? as usize;
+        (ordinal < MAX_DIRECT_RELATIONS).then_some(RELATIONS_FROM + 3 * ordinal + kind)
     }
 
     fn digest(&self, world: &World<Object>) -> Option<u128> {
@@ -168,13 +168,13 @@ impl world::Object for Object {
         Some(digest.finish128())
     }
 
-    fn names_sessions(&self, world: &World<Object>) -> bool {
+    fn references_sessions(&self, world: &World<Object>) -> bool {
         match self {
             Object::Server(_) | Object::Version(_) | Object::Index(_) | Object::Sequence(..) => {
                 false
             }
-            Object::Catalog(catalog) => catalog.names_sessions(),
-            Object::Heap(heap) => heap.names_sessions(world),
+            Object::Catalog(catalog) => catalog.references_sessions(),
+            Object::Heap(heap) => heap.references_sessions(world),
             Object::Session(..) | Object::Xact(_) | Object::Lock(_) | Object::Ssi(_) => true,
         }
     }
@@ -183,12 +183,12 @@ impl world::Object for Object {
         Store::server_in(world).now_micros
     }
 
-    fn has_times(&self, world: &World<Object>) -> bool {
+    fn has_timestamps(&self, world: &World<Object>) -> bool {
         match self {
             Object::Server(server) => !server.prepared.is_empty(),
-            Object::Session(_, session) => session.has_times(),
+            Object::Session(_, session) => session.has_timestamps(),
             Object::Xact(xact) => xact.levels.iter().any(|level| level.relations().is_some()),
-            Object::Heap(heap) => heap.has_times(world),
+            Object::Heap(heap) => heap.has_timestamps(world),
             Object::Version(_)
             | Object::Index(_)
             | Object::Catalog(_)

@@ -5,47 +5,53 @@
 //! hold equal keys, or appends rows, has seen it.
 
 use crate::{RelId, Store, Tag};
-use rowlock_engine::database::Matters;
+use rowlock_engine::database::Abstraction;
 
 impl Store {
     /// Sets what the order of rows counts for.
-    pub(crate) fn set_row_order(&mut self, order: Matters) {
+    pub(crate) fn set_row_order(&mut self, order: Abstraction) {
         self.row_order = order;
-        let hides = matches!(order, Matters::IfSeen | Matters::Never);
-        self.world.hide_order(hides);
+        let hides = matches!(
+            order,
+            Abstraction::UntilObserved | Abstraction::AlwaysUnsound
+        );
+        self.world.set_hide_row_order(hides);
     }
 
     /// The step depends on the order of the rows of a table, or adds to it.
     #[inline]
-    pub(crate) fn note_order(&mut self, rel: RelId) {
-        let watches = matches!(self.row_order, Matters::Watched | Matters::IfSeen);
+    pub(crate) fn mark_order_observed(&mut self, rel: RelId) {
+        let watches = matches!(
+            self.row_order,
+            Abstraction::ExactTracked | Abstraction::UntilObserved
+        );
         if !self.is_blind && watches {
-            self.world.show_order_of(rel.0);
+            self.world.mark_order_observed(rel.0);
         }
     }
 
     /// A message names what somebody waits for: rows by their places.
-    pub(crate) fn note_order_of(&mut self, tag: Tag) {
+    pub(crate) fn mark_lock_order_observed(&mut self, tag: Tag) {
         if let Tag::Tuple(rel, _) = tag {
-            self.note_order(rel);
+            self.mark_order_observed(rel);
         }
     }
 
     /// SERIALIZABLE notes reads by page.
-    pub(crate) fn note_every_order(&mut self) {
+    pub(crate) fn mark_all_orders_observed(&mut self) {
         // Pages of hash indexes follow from the values.
-        self.note_clock();
-        if self.row_order != Matters::Always {
+        self.mark_clock_observed();
+        if self.row_order != Abstraction::Exact {
             let (schema, _) = self.catalog_unrecorded().view(None);
             let tables: Vec<RelId> = schema.tables.keys().copied().collect();
             for table in tables {
-                self.world.show_order_of(table.0);
+                self.world.mark_order_observed(table.0);
             }
         }
     }
 
     /// Runs something inside a statement that may see the order of rows, whatever the statement says.
-    pub(crate) fn may_see_order(&mut self) -> bool {
+    pub(crate) fn begin_order_sensitive(&mut self) -> bool {
         std::mem::replace(&mut self.is_blind, false)
     }
 }

@@ -5,19 +5,19 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_engine::trace::Trace;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
 use rustc_hash::FxHashMap;
 
 use super::catalog::{Schema, temporary_schema};
 use super::object::{Key, Object, name};
 use crate::session::settings::Settings;
-use crate::session::state::Flight;
+use crate::session::state::PendingRequest;
 use crate::session::statement::Planned;
-use crate::txn::two_phase::{FIRST_SEAT, is_seat};
+use crate::txn::two_phase::{FIRST_DUMMY_SESSION, is_dummy_session};
 use crate::utility::role::SUPERUSER;
 use crate::{Catalog, Level, Prepared, RelId, SessionState, Ssi, VersionId, Xact};
-use rowlock_engine::database::{Footprint, Mark, Matters};
+use rowlock_engine::database::{Abstraction, Footprint, Mark};
 use rowlock_engine::server_ids;
 use rowlock_engine::stamp;
 use rowlock_engine::world::{Digest, Renaming, Slot, World};
@@ -32,7 +32,7 @@ pub struct Server {
     /// The clock: microseconds since 1970-01-01 00:00:00 UTC.
     pub now_micros: i64,
     /// How much of that has passed by itself since somebody moved the clock.
-    pub passed_micros: i64,
+    pub elapsed_micros: i64,
     /// The sessions that were opened, ended ones included.
     pub sessions: u8,
     /// Commits that some kept snapshot does not see, oldest first, with the versions that they made
@@ -47,8 +47,8 @@ pub struct Server {
 impl Server {
     pub(crate) fn digest(&self, digest: &mut Digest) {
         // Recent commits count through the versions that carry them.
-        digest.instant(self.now_micros);
-        self.passed_micros.hash(digest);
+        digest.timestamp(self.now_micros);
+        self.elapsed_micros.hash(digest);
         self.sessions.hash(digest);
         self.digest_prepared(digest);
         self.listeners.hash(digest);
@@ -56,7 +56,7 @@ impl Server {
 }
 
 /// A catalogue as seen along a search path, with its stamp, by stamp of the whole one and path.
-type AlongPaths = FxHashMap<(u64, Arc<[Arc<str>]>), (Rc<Schema>, u64)>;
+type SearchPathCache = FxHashMap<(u64, Arc<[Arc<str>]>), (Rc<Schema>, u64)>;
 
 /// The storage half of a server. All state is in its world; all of it can be undone.
 #[derive(Clone, Debug)]
@@ -66,25 +66,25 @@ pub struct Store {
     /// undone opening leaves a stale entry, which the next one replaces.
     slots: Vec<(Slot, Slot)>,
     /// Schemas as they are seen along other search paths than the usual one; follows from the catalogue.
-    along_paths: RefCell<AlongPaths>,
+    search_path_cache: RefCell<SearchPathCache>,
     /// Plans of the statements of functions; follows from what they were made of.
-    bodies: FxHashMap<BodyKey, Rc<Planned>>,
+    function_plans: FxHashMap<FunctionPlanKey, Rc<Planned>>,
     /// Whether anybody looks at the server's views.
-    pub(crate) has_viewers: bool,
+    pub(crate) tracks_views: bool,
     /// Whether any session had a timeout when a statement of it ended.
     pub(crate) has_timers: bool,
     /// Whether statements pause before row locks.
     pub(crate) pauses: bool,
     /// What the order of rows counts for.
-    pub(crate) row_order: Matters,
+    pub(crate) row_order: Abstraction,
     /// What runs now does the same whatever the order of rows ([`rowlock_sql_postgres::plan::is_blind`]).
     pub(crate) is_blind: bool,
-    pub(crate) draws: server_ids::Draws,
+    pub(crate) draws: server_ids::RandomUsage,
 }
 
 /// What the plan of a statement of a function follows from.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct BodyKey {
+pub(crate) struct FunctionPlanKey {
     pub(crate) text: Arc<str>,
     pub(crate) types: Vec<Type>,
     pub(crate) variables: Variables,
@@ -93,7 +93,7 @@ pub(crate) struct BodyKey {
 }
 
 /// More plans than this are not kept.
-const MOST_BODIES: usize = 4_096;
+const MAX_CACHE_ENTRIES: usize = 4_096;
 
 /// The schemas of a search path that there are, in order; that of the session's temporary tables first.
 fn search_path(
@@ -107,7 +107,7 @@ fn search_path(
     if schema.schemas.contains_key(&temporary) {
         names.push(temporary);
     }
-    for name in qualified::list(path) {
+    for name in qualified::parse_list(path) {
         let name: Arc<str> = match name.as_str() {
             "$user" => settings.role().unwrap_or_else(|| SUPERUSER.into()),
             _ => name.into(),
@@ -132,7 +132,7 @@ impl Store {
         world.counters_mut().instant = 1;
         let server = Server {
             now_micros,
-            passed_micros: 0,
+            elapsed_micros: 0,
             sessions: 0,
             recent: Vec::new(),
             prepared: Vec::new(),
@@ -147,28 +147,28 @@ impl Store {
         Store {
             world,
             slots: Vec::new(),
-            along_paths: RefCell::default(),
-            bodies: FxHashMap::default(),
-            has_viewers: false,
+            search_path_cache: RefCell::default(),
+            function_plans: FxHashMap::default(),
+            tracks_views: false,
             has_timers: false,
             pauses: false,
-            row_order: Matters::Always,
+            row_order: Abstraction::Exact,
             is_blind: false,
-            draws: server_ids::Draws::default(),
+            draws: server_ids::RandomUsage::default(),
         }
     }
 
     /// The plan of a statement of a function, if it was made before.
-    pub(crate) fn body_plan(&self, key: &BodyKey) -> Option<Rc<Planned>> {
-        self.bodies.get(key).map(Rc::clone)
+    pub(crate) fn cached_function_plan(&self, key: &FunctionPlanKey) -> Option<Rc<Planned>> {
+        self.function_plans.get(key).map(Rc::clone)
     }
 
     /// Keeps the plan of a statement of a function.
-    pub(crate) fn keep_body_plan(&mut self, key: BodyKey, planned: Rc<Planned>) {
-        if self.bodies.len() >= MOST_BODIES {
-            self.bodies.clear();
+    pub(crate) fn cache_function_plan(&mut self, key: FunctionPlanKey, planned: Rc<Planned>) {
+        if self.function_plans.len() >= MAX_CACHE_ENTRIES {
+            self.function_plans.clear();
         }
-        self.bodies.insert(key, planned);
+        self.function_plans.insert(key, planned);
     }
 
     /// See [`World::mark`].
@@ -191,13 +191,13 @@ impl Store {
     /// Some program can see transaction ids or places of rows (`pg_current_xact_id`, `xmin`, `ctid`,
     /// ...): from now on numbers count in the fingerprint, and steps that hand them out depend on each
     /// other. Not undone.
-    pub fn show_numbers(&mut self) {
+    pub fn track_exact_ids(&mut self) {
         self.world.set_exact(SERVER);
     }
 
     /// A transaction id or a version's position was handed out, or a transaction id has ended.
     #[inline]
-    pub(crate) fn number_handed_out(&mut self) {
+    pub(crate) fn record_id_change(&mut self) {
         if self.world.is_exact() {
             self.world.touch(SERVER);
             self.world.footprint.write(name::XIDS);
@@ -212,7 +212,7 @@ impl Store {
 
     /// Stops recording.
     pub fn end_footprint(&mut self) {
-        self.world.footprint.off();
+        self.world.footprint.stop();
     }
 
     /// The footprint since [`begin_footprint`](Self::begin_footprint).
@@ -237,7 +237,10 @@ impl Store {
     pub fn open_session(&mut self, state: SessionState) -> SessionId {
         let server = self.server_mut();
         let session = SessionId(server.sessions);
-        assert!(!is_seat(session), "fewer than {FIRST_SEAT} sessions");
+        assert!(
+            !is_dummy_session(session),
+            "fewer than {FIRST_DUMMY_SESSION} sessions"
+        );
         server.sessions += 1;
         let state = self
             .world
@@ -258,7 +261,7 @@ impl Store {
     pub fn session(&self, session: SessionId) -> &SessionState {
         match self.world.read(self.session_slot(session)) {
             Object::Session(_, state) => state,
-            other => other.is_not("a session"),
+            other => other.panic_wrong_kind("a session"),
         }
     }
 
@@ -270,28 +273,30 @@ impl Store {
         let slot = self.session_slot(session);
         match self.world.write(slot) {
             Object::Session(_, state) => state,
-            other => other.is_not("a session"),
+            other => other.panic_wrong_kind("a session"),
         }
     }
 
     /// A session draws a random value; how many it has drawn then.
-    pub(crate) fn draw(&mut self, session: SessionId) -> u64 {
-        self.draws.note();
-        let before = self.session(session).drawn.uuids;
-        self.world.trace.push(session, Trace::Draws(before));
-        let drawn = Rc::make_mut(&mut self.session_mut(session).drawn);
+    pub(crate) fn next_random_index(&mut self, session: SessionId) -> u64 {
+        self.draws.record_draw();
+        let before = self.session(session).generated.uuids;
+        self.world
+            .trace
+            .push(session, TraceEvent::RandomDraw(before));
+        let drawn = Rc::make_mut(&mut self.session_mut(session).generated);
         drawn.uuids += 1;
         drawn.uuids
     }
 
     /// Gives a session a request in flight, or takes it away; gives the one that it had.
-    pub(crate) fn set_flight(
+    pub(crate) fn set_pending(
         &mut self,
         session: SessionId,
-        flight: Option<Rc<Flight>>,
-    ) -> Option<Rc<Flight>> {
-        let begins = flight.is_some();
-        let before = std::mem::replace(&mut self.session_mut(session).flight, flight);
+        pending: Option<Rc<PendingRequest>>,
+    ) -> Option<Rc<PendingRequest>> {
+        let begins = pending.is_some();
+        let before = std::mem::replace(&mut self.session_mut(session).pending, pending);
         if begins != before.is_some() {
             let busy = &mut self.world.counters_mut().busy;
             *busy = if begins { *busy + 1 } else { *busy - 1 };
@@ -303,7 +308,7 @@ impl Store {
     fn session_slot(&self, session: SessionId) -> Slot {
         match self.slots.get(usize::from(session.0)) {
             Some((state, _)) => *state,
-            None => Key::Session(session).is_missing(),
+            None => Key::Session(session).panic_missing(),
         }
     }
 
@@ -311,7 +316,7 @@ impl Store {
     pub(crate) fn xact_slot(&self, session: SessionId) -> Slot {
         match self.slots.get(usize::from(session.0)) {
             Some((_, xact)) => *xact,
-            None => self.seat_slot(session),
+            None => self.dummy_xact_slot(session),
         }
     }
 
@@ -342,7 +347,7 @@ impl Store {
     pub fn catalog_unrecorded(&self) -> &Catalog {
         match self.world.read(CATALOG) {
             Object::Catalog(catalog) => catalog,
-            other => other.is_not("the catalogue"),
+            other => other.panic_wrong_kind("the catalogue"),
         }
     }
 
@@ -354,12 +359,16 @@ impl Store {
         let (schema, stamp) = self.catalog_unrecorded().view(Some(session));
         match schema.schemas.is_empty() && self.session(session).settings.is_plain() {
             true => (Rc::clone(schema), stamp),
-            false => self.schema_along(session, None),
+            false => self.schema_with_path(session, None),
         }
     }
 
     /// As [`schema_of`](Self::schema_of), not recorded; `path` in place of the session's own search path.
-    pub(crate) fn schema_along(&self, session: SessionId, path: Option<&str>) -> (Rc<Schema>, u64) {
+    pub(crate) fn schema_with_path(
+        &self,
+        session: SessionId,
+        path: Option<&str>,
+    ) -> (Rc<Schema>, u64) {
         let (schema, stamp) = self.catalog_unrecorded().view(Some(session));
         let settings = self.session(session).settings.get();
         let path = path.or_else(|| settings.search_path());
@@ -375,14 +384,14 @@ impl Store {
         if matches!(&names[..], [name] if &**name == PUBLIC) {
             return (Rc::clone(schema), stamp);
         }
-        let mut known = self.along_paths.borrow_mut();
-        if known.len() >= MOST_BODIES {
+        let mut known = self.search_path_cache.borrow_mut();
+        if known.len() >= MAX_CACHE_ENTRIES {
             known.clear();
         }
         let key = (stamp, Arc::clone(&names));
         let (schema, stamp) = known
             .entry(key)
-            .or_insert_with(|| (Rc::new(schema.along_path(names)), stamp::fresh()));
+            .or_insert_with(|| (Rc::new(schema.with_search_path(names)), stamp::fresh()));
         (Rc::clone(schema), *stamp)
     }
 
@@ -392,11 +401,11 @@ impl Store {
     /// Never: the catalogue is always there.
     pub fn catalog_mut(&mut self) -> &mut Catalog {
         // It may be about a certain time from now on.
-        self.note_clock();
+        self.mark_clock_observed();
         self.world.footprint.write(name::CATALOG);
         match self.world.write(CATALOG) {
             Object::Catalog(catalog) => catalog,
-            other => other.is_not("the catalogue"),
+            other => other.panic_wrong_kind("the catalogue"),
         }
     }
 
@@ -418,28 +427,28 @@ impl Store {
         self.world.footprint.write(name::CLOCK);
         let server = self.server_mut();
         server.now_micros = now_micros;
-        server.passed_micros = 0;
+        server.elapsed_micros = 0;
         self.world.counters_mut().committed += 1;
-        self.world.clock_moves();
+        self.world.on_clock_advance();
     }
 
     /// How much time may still pass by itself. No more than that does until somebody moves the clock: so
     /// programs that store the time for ever come back to states in which they were.
-    pub(crate) fn spare_micros(&self) -> i64 {
+    pub(crate) fn remaining_auto_micros(&self) -> i64 {
         const SPARE: i64 = 12;
-        SPARE - self.server().passed_micros
+        SPARE - self.server().elapsed_micros
     }
 
     /// Some time passes by itself, as far as there is some to spare.
-    pub(crate) fn pass(&mut self, micros: i64) {
-        let micros = micros.min(self.spare_micros());
+    pub(crate) fn auto_advance_clock(&mut self, micros: i64) {
+        let micros = micros.min(self.remaining_auto_micros());
         if micros > 0 {
             self.world.footprint.write(name::CLOCK);
             let server = self.server_mut();
             server.now_micros += micros;
-            server.passed_micros += micros;
+            server.elapsed_micros += micros;
             self.world.counters_mut().committed += 1;
-            self.world.clock_moves();
+            self.world.on_clock_advance();
         }
     }
 
@@ -459,7 +468,7 @@ impl Store {
             Some(Key::Sequence(rel)),
             Object::Sequence(rel, last, called),
         );
-        self.relations_changed(session).created.push(rel);
+        self.relation_changes_mut(session).created.push(rel);
     }
 
     /// A sequence's last value as a session sees it, and whether `nextval` has returned that already.
@@ -509,7 +518,7 @@ impl Store {
         if self.world.footprint.is_on() {
             self.world.footprint.write(name::sequence(rel));
         }
-        let changed = self.relations_changed(session);
+        let changed = self.relation_changes_mut(session);
         changed.sequences.insert(rel, (last, called));
     }
 
@@ -533,27 +542,27 @@ impl Store {
     pub(crate) fn server_in(world: &World<Object>) -> &Server {
         match world.read(SERVER) {
             Object::Server(server) => server,
-            other => other.is_not("the server"),
+            other => other.panic_wrong_kind("the server"),
         }
     }
 
     pub(crate) fn server_mut(&mut self) -> &mut Server {
         match self.world.write(SERVER) {
             Object::Server(server) => server,
-            other => other.is_not("the server"),
+            other => other.panic_wrong_kind("the server"),
         }
     }
 
     /// All sessions that were ever opened, then those who stand for prepared transactions.
     pub(crate) fn sessions_in(world: &World<Object>) -> impl Iterator<Item = SessionId> + use<> {
-        Store::server_in(world).everybody()
+        Store::server_in(world).all_sessions()
     }
 
     pub(crate) fn xact_in(world: &World<Object>, session: SessionId) -> &Xact {
         let slot = world.find(Key::Xact(session));
         match slot.map(|slot| world.read(slot)) {
             Some(Object::Xact(xact)) => xact,
-            _ => Key::Session(session).is_missing(),
+            _ => Key::Session(session).panic_missing(),
         }
     }
 }

@@ -44,8 +44,8 @@ impl Store {
     pub(crate) fn commit_temporary(&mut self, session: SessionId) {
         for table in self.temporary_tables(session) {
             match table.on_commit {
-                OnCommit::Keep => {}
-                OnCommit::Empty => {
+                OnCommit::PreserveRows => {}
+                OnCommit::DeleteRows => {
                     let snapshot = self.take_snapshot(session);
                     self.truncate(session, &snapshot, table.id);
                     self.drop_snapshot(session, snapshot);

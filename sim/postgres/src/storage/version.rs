@@ -17,13 +17,13 @@ pub type VersionId = Slot;
 
 /// Who made a version, and whether that is settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Birth {
+pub enum Creation {
     /// Committed, and every snapshot sees it.
     Settled,
     /// Committed as number `csn`, and some snapshot may not see it.
     Committed(u64),
     /// By a transaction in progress, in its command `cid`.
-    Running {
+    InProgress {
         /// Which one.
         owner: Owner,
         /// In which of its commands.
@@ -76,7 +76,7 @@ pub struct Holder {
 
 /// The committed end of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Death {
+pub struct Deletion {
     /// The commit that ended it.
     pub csn: u64,
     /// The lock that the update or delete took: whoever wants a lock that conflicts with it has to
@@ -105,9 +105,9 @@ pub struct Version {
     pub row: Row,
     /// The digest of `row` and what its times add to it, once somebody has asked for it: many versions are gone
     /// before.
-    pub(crate) row_digest: OnceCell<(u128, Times)>,
+    pub(crate) row_digest: OnceCell<(u128, TimestampTerm)>,
     /// Who made it.
-    pub birth: Birth,
+    pub creation: Creation,
     /// The transaction id that made it.
     pub xmin: Xid,
     /// Transactions in progress that hold it, in the order in which they took hold, which is also
@@ -116,7 +116,7 @@ pub struct Version {
     pub holders: SmallVec<[Holder; 1]>,
     /// Its committed end, if it has one that some snapshot does not see yet, or that somebody's lock
     /// keeps.
-    pub death: Option<Death>,
+    pub deletion: Option<Deletion>,
     /// `ON CONFLICT` has inserted it and not yet made sure of its keys.
     pub speculative: bool,
     /// The version that replaced it, if it was updated (by a transaction committed or in progress).
@@ -124,7 +124,7 @@ pub struct Version {
     /// The version that it replaced, while that exists.
     pub prev: Option<VersionId>,
     /// Page and item: its `ctid`. Not canonical.
-    pub place: (u32, u32),
+    pub ctid: (u32, u32),
     /// What stands in its `xmax`, if that is kept.
     pub xmax: Option<Rc<Xmax>>,
     /// Bytes that it takes on a page.
@@ -134,16 +134,16 @@ pub struct Version {
 impl Version {
     /// The digest of its row.
     pub(crate) fn row_digest(&self) -> u128 {
-        self.digested().0
+        self.cached_digest().0
     }
 
     /// Whether there is a time in its row.
-    pub(crate) fn has_times(&self) -> bool {
-        self.digested().1.factors != 0
+    pub(crate) fn has_timestamps(&self) -> bool {
+        self.cached_digest().1.factors != 0
     }
 
     /// The digest of its row, and what its times have in it.
-    fn digested(&self) -> (u128, Times) {
+    fn cached_digest(&self) -> (u128, TimestampTerm) {
         debug_assert!(
             self.row_digest.get().is_some() || !Renaming::is_active(),
             "rows are digested under their own names before they are under others"
@@ -158,7 +158,7 @@ impl Version {
 
     /// The update or delete in progress, if any.
     #[inline]
-    pub fn ender(&self) -> Option<&Holder> {
+    pub fn pending_modifier(&self) -> Option<&Holder> {
         let ends = |holder: &&Holder| holder.hold.command().is_some();
         self.holders.iter().find(ends)
     }
@@ -167,24 +167,24 @@ impl Version {
     /// to an update or delete.
     pub(crate) fn add_holder(&mut self, mut holder: Holder) {
         let same = |h: &&mut Holder| h.owner == holder.owner;
-        let Some(mine) = self.holders.iter_mut().find(same) else {
+        let Some(existing) = self.holders.iter_mut().find(same) else {
             self.holders.push(holder);
             return;
         };
-        let is_stronger = holder.hold.strength() > mine.hold.strength();
-        let was_lock = mine.hold.command().is_none();
+        let is_stronger = holder.hold.strength() > existing.hold.strength();
+        let was_lock = existing.hold.command().is_none();
         if let Hold::Update(strength, _) = &mut holder.hold {
             // Who holds FOR UPDATE and changes no key has changed a key, for all others.
-            *strength = (*strength).max(mine.hold.strength());
+            *strength = (*strength).max(existing.hold.strength());
         }
         if holder.hold.command().is_some() || (is_stronger && was_lock) {
-            *mine = holder;
+            *existing = holder;
         }
     }
 
     /// Gives what one level of a transaction holds to its parent.
-    pub(crate) fn hand_up(&mut self, from: Owner, to: Owner) {
-        if let Birth::Running { owner, .. } = &mut self.birth
+    pub(crate) fn transfer_to_parent(&mut self, from: Owner, to: Owner) {
+        if let Creation::InProgress { owner, .. } = &mut self.creation
             && *owner == from
         {
             *owner = to;
@@ -193,22 +193,22 @@ impl Version {
             return;
         };
         if self.holders.iter().any(|h| h.owner == to) {
-            let mut handed = self.holders.remove(at);
-            handed.owner = to;
-            self.add_holder(handed);
+            let mut moved = self.holders.remove(at);
+            moved.owner = to;
+            self.add_holder(moved);
         } else {
             self.holders[at].owner = to;
         }
     }
 
     /// Whether nothing about it is in motion: committed, seen by all, held by nobody.
-    pub(crate) fn is_at_rest(&self) -> bool {
-        self.birth == Birth::Settled && self.holders.is_empty() && self.death.is_none()
+    pub(crate) fn is_settled(&self) -> bool {
+        self.creation == Creation::Settled && self.holders.is_empty() && self.deletion.is_none()
     }
 
     /// The digest of its row, with times relative to now if digests are.
     fn relative_digest(&self) -> u128 {
-        let (whole, times) = self.digested();
+        let (whole, times) = self.cached_digest();
         match times.factors {
             0 => whole,
             factors => whole.wrapping_sub(factors.wrapping_mul(Digest::origin() as u128)),
@@ -218,8 +218,8 @@ impl Version {
     /// The digest of its row for names of objects, which stay as they are when time goes on: where it does
     /// not matter what time it is, times are left out.
     pub(crate) fn row_name(&self, world: &World<Object>) -> u128 {
-        let (whole, times) = self.digested();
-        match world.hides_clock() {
+        let (whole, times) = self.cached_digest();
+        match world.uses_relative_time() {
             true => whole.wrapping_sub(times.sum),
             false => whole,
         }
@@ -229,20 +229,20 @@ impl Version {
     pub(crate) fn digest(&self, world: &World<Object>, digest: &mut Digest) {
         digest.wide(self.relative_digest());
         if world.is_exact() {
-            (self.xmin, self.position, self.place).hash(digest);
+            (self.xmin, self.position, self.ctid).hash(digest);
             self.xmax.hash(digest);
             for holder in &self.holders {
                 holder.xid.hash(digest);
             }
         }
-        if self.is_at_rest() {
+        if self.is_settled() {
             return;
         }
         self.speculative.hash(digest);
-        match self.birth {
-            Birth::Settled => digest.word(0),
-            Birth::Committed(csn) => digest_commit(world, csn, digest),
-            Birth::Running { owner, cid } => {
+        match self.creation {
+            Creation::Settled => digest.word(0),
+            Creation::Committed(csn) => digest_commit(world, csn, digest),
+            Creation::InProgress { owner, cid } => {
                 (1u8, owner).hash(digest);
                 digest.word(command_age(world, owner, cid));
             }
@@ -256,9 +256,9 @@ impl Version {
                 digest.word(command_age(world, holder.owner, cid));
             }
         }
-        if let Some(death) = self.death {
-            digest_commit(world, death.csn, digest);
-            (death.strength, death.updated).hash(digest);
+        if let Some(deletion) = self.deletion {
+            digest_commit(world, deletion.csn, digest);
+            (deletion.strength, deletion.updated).hash(digest);
         }
         if let Some(next) = self.next {
             digest.word(Store::rank(world, next));
@@ -272,18 +272,18 @@ impl Version {
 /// A commit is known by which of the kept snapshots do not see it.
 fn digest_commit(world: &World<Object>, csn: u64, digest: &mut Digest) {
     // Summed up: the order of sessions does not count.
-    let mut blind = 0u128;
+    let mut unseen_by = 0u128;
     for session in Store::sessions_in(world) {
         let xact = Store::xact_in(world, session);
         for (i, snapshot) in xact.snapshots.iter().enumerate() {
             if *snapshot < csn {
                 let mut one = Digest::new(201);
                 (session, i).hash(&mut one);
-                blind = blind.wrapping_add(one.finish128());
+                unseen_by = unseen_by.wrapping_add(one.finish128());
             }
         }
     }
-    digest.wide(blind);
+    digest.wide(unseen_by);
 }
 
 /// How many commands ago something was done. Between statements all of them are equally past.
@@ -298,16 +298,16 @@ fn command_age(world: &World<Object>, owner: Owner, cid: u32) -> u64 {
 /// What the times of a row add to its digest: the sum of each one times a factor of its place. If all of
 /// them are shifted, it changes by the sum of the factors times the shift.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Times {
+pub(crate) struct TimestampTerm {
     sum: u128,
     factors: u128,
 }
 
-impl Times {
+impl TimestampTerm {
     /// Adds a value to the digest of a row; its times are taken apart.
-    fn take(&mut self, value: &Value, digest: &mut Digest) {
+    fn add_value(&mut self, value: &Value, digest: &mut Digest) {
         match value {
-            Value::Timestamp(t) | Value::TimestampTz(t) if value.is_instant() => {
+            Value::Timestamp(t) | Value::TimestampTz(t) if value.has_finite_timestamp() => {
                 std::mem::discriminant(value).hash(digest);
                 let mut factor = Digest::new(203);
                 factor.wide(self.factors);
@@ -318,7 +318,7 @@ impl Times {
             Value::Array(items) => {
                 digest.word(items.len() as u64);
                 for item in items.iter() {
-                    self.take(item, digest);
+                    self.add_value(item, digest);
                 }
             }
             value => value.hash(digest),
@@ -327,12 +327,12 @@ impl Times {
 }
 
 /// The digest of a row, and the part that its times have in it.
-fn row_digest(row: &[Value]) -> (u128, Times) {
+fn row_digest(row: &[Value]) -> (u128, TimestampTerm) {
     let mut digest = Digest::new(200);
-    let mut times = Times::default();
+    let mut times = TimestampTerm::default();
     digest.write_usize(row.len());
     for value in row {
-        times.take(value, &mut digest);
+        times.add_value(value, &mut digest);
     }
     (digest.finish128().wrapping_add(times.sum), times)
 }
@@ -346,7 +346,7 @@ impl Store {
     pub fn version(&self, version: VersionId) -> &Version {
         match self.world.read(version) {
             Object::Version(version) => version,
-            other => other.is_not("a version"),
+            other => other.panic_wrong_kind("a version"),
         }
     }
 
@@ -360,7 +360,7 @@ impl Store {
         self.touch_version(id);
         match self.world.write(id) {
             Object::Version(version) => version,
-            other => other.is_not("a version"),
+            other => other.panic_wrong_kind("a version"),
         }
     }
 

@@ -7,13 +7,16 @@ use rowlock_model::{Row, Value};
 use smallvec::SmallVec;
 
 use super::catalog::{CatalogRow, NewName};
-use super::index::{Key, see_key};
+use super::index::{Key, mark_key_observed};
 use super::object::name;
-use super::version::{Birth, Hold};
+use super::version::{Creation, Hold};
 use crate::errors;
-use crate::lock::row::Standing;
-use crate::lock::{LockScope, Request, Tag, WaitPolicy, deadlock_error};
-use crate::{Entry, Object, RelId, RowLock, Run, Snapshot, Stop, Store, Suspended, VersionId, Xid};
+use crate::lock::row::TupleStatus;
+use crate::lock::{LockRequestResult, LockScope, Tag, WaitPolicy, deadlock_error};
+use crate::{
+    Entry, Object, RelId, RowLock, Snapshot, StatementJournal, Stop, Store, Suspended, VersionId,
+    Xid,
+};
 use rowlock_engine::world::{Digest, World};
 
 /// What came of an update or delete.
@@ -93,7 +96,7 @@ impl UniqueState {
 }
 
 /// What a look for a key finds.
-enum Found {
+enum KeyStatus {
     Free,
     Taken(VersionId),
     /// It depends on how this transaction ends, which has made or ended this version.
@@ -102,13 +105,13 @@ enum Found {
 
 /// The version for which a key is checked.
 #[derive(Clone, Copy)]
-enum Added {
+enum CheckedVersion {
     /// None: the key is only looked up.
-    Nothing,
+    Probe,
     /// It is added if the key is free.
-    Now(VersionId),
+    Insert(VersionId),
     /// It was added before; none: it is gone again.
-    Before(Option<VersionId>),
+    Recheck(Option<VersionId>),
 }
 
 /// What a write does to a version.
@@ -138,7 +141,7 @@ impl Store {
     /// If the journal has something else here.
     pub fn update(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         snapshot: &Snapshot,
         version: VersionId,
         row: Row,
@@ -156,7 +159,7 @@ impl Store {
     /// If the journal has something else here.
     pub fn delete(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         snapshot: &Snapshot,
         version: VersionId,
         moving: bool,
@@ -166,7 +169,7 @@ impl Store {
 
     fn change(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         snapshot: &Snapshot,
         version: VersionId,
         change: Change,
@@ -205,34 +208,36 @@ impl Store {
                 continue;
             }
             self.read_row_lock(version);
-            match self.standing(session, snapshot.cid, version) {
-                Standing::Free => {
+            match self.tuple_status(session, snapshot.cid, version) {
+                TupleStatus::Free => {
                     self.ssi_change(session, version)?;
                     break self.apply(session, snapshot.cid, version, change);
                 }
-                Standing::Invisible => break WriteOutcome::Invisible,
-                Standing::SelfModified(cid) => break WriteOutcome::SelfModified(cid),
-                Standing::Updated => break WriteOutcome::Updated,
-                Standing::Deleted => break WriteOutcome::Deleted,
-                Standing::Held => {}
+                TupleStatus::Invisible => break WriteOutcome::Invisible,
+                TupleStatus::SelfModified(cid) => break WriteOutcome::SelfModified(cid),
+                TupleStatus::Updated => break WriteOutcome::Updated,
+                TupleStatus::Deleted => break WriteOutcome::Deleted,
+                TupleStatus::Held => {}
             }
-            let holders = self.conflicting(version, session, strength);
+            let holders = self.conflicting_xids(version, session, strength);
             if holders.is_empty() {
-                break match self.version(version).death {
+                break match self.version(version).deletion {
                     None => {
                         self.ssi_change(session, version)?;
                         self.apply(session, snapshot.cid, version, change)
                     }
-                    Some(death) if death.updated => WriteOutcome::Updated,
+                    Some(deletion) if deletion.updated => WriteOutcome::Updated,
                     Some(_) => WriteOutcome::Deleted,
                 };
             }
-            if !state.queued && !self.has_hold(session, version) {
+            if !state.queued && !self.is_row_holder(session, version) {
                 state.queued = true;
-                match self.join_queue(session, version, strength) {
-                    Request::Granted => {}
-                    Request::Queued => return Err(run.suspend(Suspended::Write(state))),
-                    Request::Deadlock | Request::Refused => return Err(deadlock_error().into()),
+                match self.request_tuple_lock(session, version, strength) {
+                    LockRequestResult::Granted => {}
+                    LockRequestResult::Queued => return Err(run.suspend(Suspended::Write(state))),
+                    LockRequestResult::Deadlock | LockRequestResult::NotAvailable => {
+                        return Err(deadlock_error().into());
+                    }
                 }
             }
             state.holders = holders;
@@ -245,7 +250,12 @@ impl Store {
         Ok(outcome)
     }
 
-    fn join_queue(&mut self, session: SessionId, id: VersionId, strength: RowLock) -> Request {
+    fn request_tuple_lock(
+        &mut self,
+        session: SessionId,
+        id: VersionId,
+        strength: RowLock,
+    ) -> LockRequestResult {
         let tag = Tag::Tuple(self.version(id).table, id);
         self.request(
             session,
@@ -257,7 +267,7 @@ impl Store {
         )
     }
 
-    fn has_hold(&self, session: SessionId, id: VersionId) -> bool {
+    fn is_row_holder(&self, session: SessionId, id: VersionId) -> bool {
         let holders = &self.version(id).holders;
         holders.iter().any(|holder| holder.owner.session == session)
     }
@@ -277,8 +287,8 @@ impl Store {
                 } else {
                     Hold::Delete(cid)
                 };
-                self.trace_end_of_row(session, id);
-                self.hold(session, id, hold);
+                self.trace_delete(session, id);
+                self.add_row_holder(session, id, hold);
                 return WriteOutcome::Done(None);
             }
             Change::Update(row, strength) => (row, strength),
@@ -289,7 +299,8 @@ impl Store {
         let locks = version.holders.iter().filter(is_lock).copied();
         let carried: SmallVec<[crate::Holder; 1]> = locks.collect();
         let new = self.append(session, cid, rel, row, Some(id));
-        self.hold(session, id, Hold::Update(strength, cid)).next = Some(new);
+        self.add_row_holder(session, id, Hold::Update(strength, cid))
+            .next = Some(new);
         if !carried.is_empty() {
             self.version_mut(new).holders = carried;
         }
@@ -308,12 +319,12 @@ impl Store {
     /// If the journal has something else here.
     pub fn index_insert(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         index: RelId,
         key: &Key,
         version: VersionId,
     ) -> Result<UniqueCheck, Stop> {
-        if !self.index(index).forbids(key) {
+        if !self.index(index).enforces_unique(key) {
             // Nothing to journal: only this run's own version can be missing.
             if !run.is_replaying() {
                 self.ssi_index_insert(run.session, index, key, version)?;
@@ -324,7 +335,7 @@ impl Store {
             }
             return Ok(UniqueCheck::Unique);
         }
-        let check = self.check_unique(run, index, key, Added::Now(version))?;
+        let check = self.check_unique(run, index, key, CheckedVersion::Insert(version))?;
         Ok(check)
     }
 
@@ -338,14 +349,14 @@ impl Store {
     /// If the journal has something else here.
     pub fn index_try_insert(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         index: RelId,
         key: &Key,
         version: VersionId,
     ) -> Result<UniqueCheck, Stop> {
         if !run.is_replaying()
-            && self.index(index).forbids(key)
-            && let Found::Depends(..) = self.find_key(run.session, index, key, Some(version))
+            && self.index(index).enforces_unique(key)
+            && let KeyStatus::Depends(..) = self.find_key(run.session, index, key, Some(version))
         {
             self.read_key(index, key);
             let check = UniqueCheck::Conflict(version);
@@ -359,7 +370,12 @@ impl Store {
     ///
     /// # Panics
     /// If the journal has something else here.
-    pub fn set_speculative(&mut self, run: &mut Run, version: VersionId, speculative: bool) {
+    pub fn set_speculative(
+        &mut self,
+        run: &mut StatementJournal,
+        version: VersionId,
+        speculative: bool,
+    ) {
         match run.replay() {
             Some(Entry::Done) => {}
             Some(other) => panic!("the journal has {other:?} where a speculation is noted"),
@@ -377,11 +393,11 @@ impl Store {
     /// If the journal has something else here.
     pub fn peek_unique(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         index: RelId,
         key: &Key,
     ) -> Option<(VersionId, bool)> {
-        if !self.index(index).forbids(key) {
+        if !self.index(index).enforces_unique(key) {
             return None;
         }
         let session = run.session;
@@ -390,9 +406,9 @@ impl Store {
             self.read_key(index, key);
             let found = self.find_key(session, index, key, None);
             Ok(match found {
-                Found::Free => Entry::Unique(UniqueCheck::Unique),
-                Found::Taken(version) => Entry::Unique(UniqueCheck::Conflict(version)),
-                Found::Depends(_, version) => {
+                KeyStatus::Free => Entry::Unique(UniqueCheck::Unique),
+                KeyStatus::Taken(version) => Entry::Unique(UniqueCheck::Conflict(version)),
+                KeyStatus::Depends(_, version) => {
                     depends = true;
                     Entry::Unique(UniqueCheck::Conflict(version))
                 }
@@ -418,14 +434,14 @@ impl Store {
     /// If the journal has something else here.
     pub fn probe_unique(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         index: RelId,
         key: &Key,
     ) -> Result<UniqueCheck, Stop> {
-        if !self.index(index).forbids(key) {
+        if !self.index(index).enforces_unique(key) {
             return Ok(UniqueCheck::Unique);
         }
-        self.check_unique(run, index, key, Added::Nothing)
+        self.check_unique(run, index, key, CheckedVersion::Probe)
     }
 
     /// Adds the entry of a deferrable unique constraint, whoever has the key: nothing waits and
@@ -437,7 +453,7 @@ impl Store {
     /// If the journal has something else here.
     pub fn index_insert_deferrable(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         index: RelId,
         key: &Key,
         version: VersionId,
@@ -448,14 +464,14 @@ impl Store {
             };
             return check != UniqueCheck::Unique;
         }
-        let forbids = self.index(index).forbids(key);
-        if forbids && self.world.footprint.is_on() {
+        let is_unique = self.index(index).enforces_unique(key);
+        if is_unique && self.world.footprint.is_on() {
             self.read_key(index, key);
             self.world.footprint.write(name::key(index, key));
         }
         let check = match self.find_key(run.session, index, key, Some(version)) {
-            Found::Taken(other) if forbids => UniqueCheck::Conflict(other),
-            Found::Depends(..) if forbids => UniqueCheck::Conflict(version),
+            KeyStatus::Taken(other) if is_unique => UniqueCheck::Conflict(other),
+            KeyStatus::Depends(..) if is_unique => UniqueCheck::Conflict(version),
             _ => UniqueCheck::Unique,
         };
         self.index_build(index, Key::clone(key), version);
@@ -473,24 +489,28 @@ impl Store {
     /// If the journal has something else here.
     pub fn recheck_unique(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         index: RelId,
         key: &Key,
     ) -> Result<UniqueCheck, Stop> {
         let session = run.session;
-        let own = self.index(index).equal(key).iter().find(|entry| {
+        let own = self.index(index).matching_entries(key).iter().find(|entry| {
             let version = self.version(entry.version);
             let mine =
-                matches!(version.birth, Birth::Running { owner, .. } if owner.session == session);
-            mine && version.death.is_none() && version.ender().is_none()
+                matches!(version.creation, Creation::InProgress { owner, .. } if owner.session == session);
+            mine && version.deletion.is_none() && version.pending_modifier().is_none()
         });
         let own = own.map(|entry| entry.version);
-        self.check_unique(run, index, key, Added::Before(own))
+        self.check_unique(run, index, key, CheckedVersion::Recheck(own))
     }
 
     /// Ends the wait of a check that begins again when the transaction in its way is over. `place` is for the
     /// panic if something else has waited.
-    pub(crate) fn resume_check(&mut self, run: &mut Run, place: &str) -> Result<(), Stop> {
+    pub(crate) fn resume_check(
+        &mut self,
+        run: &mut StatementJournal,
+        place: &str,
+    ) -> Result<(), Stop> {
         match run.take_suspended()? {
             None => {}
             Some(Suspended::Unique(_)) => {
@@ -503,10 +523,10 @@ impl Store {
 
     fn check_unique(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         index: RelId,
         key: &Key,
-        added: Added,
+        added: CheckedVersion,
     ) -> Result<UniqueCheck, Stop> {
         if let Some(entry) = run.replay() {
             let Entry::Unique(check) = entry else {
@@ -516,10 +536,10 @@ impl Store {
         }
         self.resume_check(run, "a key is checked")?;
         let (add, except) = match added {
-            Added::Nothing => (None, None),
-            Added::Now(version) => (Some(version), Some(version)),
-            Added::Before(Some(version)) => (None, Some(version)),
-            Added::Before(None) => {
+            CheckedVersion::Probe => (None, None),
+            CheckedVersion::Insert(version) => (Some(version), Some(version)),
+            CheckedVersion::Recheck(Some(version)) => (None, Some(version)),
+            CheckedVersion::Recheck(None) => {
                 run.record(Entry::Unique(UniqueCheck::Unique));
                 return Ok(UniqueCheck::Unique);
             }
@@ -532,16 +552,16 @@ impl Store {
         }
         let check = loop {
             match self.find_key(run.session, index, key, except) {
-                Found::Free => break UniqueCheck::Unique,
-                Found::Taken(version) => break UniqueCheck::Conflict(version),
-                Found::Depends(_, version) if self.version(version).speculative => {
+                KeyStatus::Free => break UniqueCheck::Unique,
+                KeyStatus::Taken(version) => break UniqueCheck::Conflict(version),
+                KeyStatus::Depends(_, version) if self.version(version).speculative => {
                     return Err(rowlock_model::DbError::unsupported(
                         "waiting for a speculative insertion in the middle",
                         None,
                     )
                     .into());
                 }
-                Found::Depends(xid, _) => {
+                KeyStatus::Depends(xid, _) => {
                     if !self.wait_for_xid(run.session, xid, [add, None]) {
                         return Err(run.suspend(Suspended::Unique(UniqueState)));
                     }
@@ -565,30 +585,30 @@ impl Store {
         index: RelId,
         key: &Key,
         except: Option<VersionId>,
-    ) -> Found {
-        see_key(key);
-        let entries = self.index(index).equal(key).iter();
+    ) -> KeyStatus {
+        mark_key_observed(key);
+        let entries = self.index(index).matching_entries(key).iter();
         let others = entries.filter(|entry| Some(entry.version) != except);
-        let found = others.map(|entry| self.is_in_the_way(session, entry.version));
-        let mut found = found.skip_while(|found| matches!(found, Found::Free));
-        found.next().unwrap_or(Found::Free)
+        let found = others.map(|entry| self.dirty_status(session, entry.version));
+        let mut found = found.skip_while(|found| matches!(found, KeyStatus::Free));
+        found.next().unwrap_or(KeyStatus::Free)
     }
 
     /// Whether a version is there to stay, whoever made it.
-    fn is_in_the_way(&self, session: SessionId, id: VersionId) -> Found {
+    fn dirty_status(&self, session: SessionId, id: VersionId) -> KeyStatus {
         let version = self.version(id);
-        if let Birth::Running { owner, .. } = version.birth
+        if let Creation::InProgress { owner, .. } = version.creation
             && owner.session != session
         {
-            return Found::Depends(version.xmin, id);
+            return KeyStatus::Depends(version.xmin, id);
         }
-        if version.death.is_some() {
-            return Found::Free;
+        if version.deletion.is_some() {
+            return KeyStatus::Free;
         }
-        match version.ender() {
-            None => Found::Taken(id),
-            Some(ender) if ender.owner.session == session => Found::Free,
-            Some(ender) => Found::Depends(ender.xid, id),
+        match version.pending_modifier() {
+            None => KeyStatus::Taken(id),
+            Some(modifier) if modifier.owner.session == session => KeyStatus::Free,
+            Some(modifier) => KeyStatus::Depends(modifier.xid, id),
         }
     }
 
@@ -600,43 +620,43 @@ impl Store {
     ///
     /// # Panics
     /// If the journal has something else here.
-    pub(crate) fn await_rivals(
+    pub(crate) fn await_exclusion_conflict(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         added: VersionId,
-        rivals: &[VersionId],
+        candidates: &[VersionId],
     ) -> Result<Option<VersionId>, Stop> {
         if let Some(entry) = run.replay() {
             return match entry {
                 Entry::Unique(UniqueCheck::Unique) => Ok(None),
-                Entry::Unique(UniqueCheck::Conflict(rival)) => Ok(Some(rival)),
+                Entry::Unique(UniqueCheck::Conflict(candidate)) => Ok(Some(candidate)),
                 other => panic!("the journal has {other:?} where rows exclude each other"),
             };
         }
         self.resume_check(run, "rows exclude each other")?;
         let mut check = UniqueCheck::Unique;
-        for &rival in rivals {
-            self.read_row_lock(rival);
+        for &candidate in candidates {
+            self.read_row_lock(candidate);
             let found = loop {
-                match self.is_in_the_way(run.session, rival) {
-                    Found::Free => break None,
-                    Found::Taken(rival) => break Some(rival),
-                    Found::Depends(xid, _) => {
+                match self.dirty_status(run.session, candidate) {
+                    KeyStatus::Free => break None,
+                    KeyStatus::Taken(candidate) => break Some(candidate),
+                    KeyStatus::Depends(xid, _) => {
                         if !self.wait_for_xid(run.session, xid, [Some(added), None]) {
                             return Err(run.suspend(Suspended::Unique(UniqueState)));
                         }
                     }
                 }
             };
-            if let Some(rival) = found {
-                check = UniqueCheck::Conflict(rival);
+            if let Some(candidate) = found {
+                check = UniqueCheck::Conflict(candidate);
                 break;
             }
         }
         run.record(Entry::Unique(check));
         Ok(match check {
             UniqueCheck::Unique => None,
-            UniqueCheck::Conflict(rival) => Some(rival),
+            UniqueCheck::Conflict(candidate) => Some(candidate),
         })
     }
 
@@ -647,7 +667,7 @@ impl Store {
             return;
         }
         self.world.footprint.read(name::key(index, key));
-        let entries = self.index(index).equal(key).iter();
+        let entries = self.index(index).matching_entries(key).iter();
         let versions: Vec<VersionId> = entries.map(|entry| entry.version).collect();
         for version in versions {
             self.read_row_lock(version);
@@ -661,7 +681,11 @@ impl Store {
     ///
     /// # Panics
     /// If the journal has something else here.
-    pub(crate) fn await_name(&mut self, run: &mut Run, name: &NewName<'_>) -> Result<bool, Stop> {
+    pub(crate) fn await_name(
+        &mut self,
+        run: &mut StatementJournal,
+        name: &NewName<'_>,
+    ) -> Result<bool, Stop> {
         if let Some(entry) = run.replay() {
             let Entry::Value(Value::Bool(taken)) = entry else {
                 panic!("the journal has {entry:?} where a name is claimed")
@@ -669,8 +693,8 @@ impl Store {
             return Ok(taken);
         }
         self.resume_check(run, "a name is claimed")?;
-        while let Some(maker) = self.catalog().maker(name, run.session) {
-            let Some(xid) = self.xact(maker).levels[0].xids.first().copied() else {
+        while let Some(creator) = self.catalog().concurrent_creator(name, run.session) {
+            let Some(xid) = self.xact(creator).levels[0].xids.first().copied() else {
                 break;
             };
             if !self.wait_for_xid(run.session, xid, [None, None]) {
@@ -678,7 +702,7 @@ impl Store {
             }
         }
         let (schema, _) = self.catalog().view(Some(run.session));
-        let taken = schema.holder(name).is_some();
+        let taken = schema.existing_object(name).is_some();
         run.record(Entry::Value(Value::Bool(taken)));
         Ok(taken)
     }
@@ -691,8 +715,12 @@ impl Store {
     ///
     /// # Panics
     /// If the journal has something else here.
-    pub(crate) fn await_change(&mut self, run: &mut Run, row: CatalogRow) -> Result<(), Stop> {
-        let count = |store: &mut Store| Value::Int(i64::from(store.catalog().changes_of(row)));
+    pub(crate) fn await_catalog_row(
+        &mut self,
+        run: &mut StatementJournal,
+        row: CatalogRow,
+    ) -> Result<(), Stop> {
+        let count = |store: &mut Store| Value::Int(i64::from(store.catalog().change_count(row)));
         let before = run.once_value(|| Ok(count(self)))?;
         if let Some(entry) = run.replay() {
             assert_eq!(
@@ -703,8 +731,8 @@ impl Store {
             return Ok(());
         }
         self.resume_check(run, "a row is changed")?;
-        while let Some(changer) = self.catalog().changer(row, run.session) {
-            let Some(xid) = self.xact(changer).levels[0].xids.first().copied() else {
+        while let Some(updater) = self.catalog().concurrent_updater(row, run.session) {
+            let Some(xid) = self.xact(updater).levels[0].xids.first().copied() else {
                 break;
             };
             if !self.wait_for_xid(run.session, xid, [None, None]) {
@@ -713,11 +741,11 @@ impl Store {
         }
         if count(self) != before {
             let (schema, _) = self.catalog().view(None);
-            let is_there = match row {
+            let still_exists = match row {
                 CatalogRow::Routine(id) => schema.routines.contains_key(&id),
                 CatalogRow::Privileges(table) => schema.tables.contains_key(&table),
             };
-            return Err(errors::concurrent_change(is_there).into());
+            return Err(errors::concurrent_change(still_exists).into());
         }
         run.record(Entry::Done);
         Ok(())
@@ -727,7 +755,7 @@ impl Store {
     ///
     /// # Panics
     /// If the journal has something else here.
-    pub fn retract(&mut self, run: &mut Run, version: VersionId) {
+    pub fn retract(&mut self, run: &mut StatementJournal, version: VersionId) {
         if let Some(entry) = run.replay() {
             assert_eq!(entry, Entry::Done, "the journal differs at a retraction");
             return;

@@ -10,12 +10,12 @@ use std::rc::Rc;
 use rowlock_model::schedule::SessionId;
 
 use super::version::Hold;
-use crate::{Birth, RowLock, Snapshot, Store, VersionId, Xid};
+use crate::{Creation, RowLock, Snapshot, Store, VersionId, Xid};
 
 /// What a transaction has done to a version, in the order in which members of a multixact with one
 /// transaction id are sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Mark {
+pub enum MultiXactStatus {
     /// Locked it.
     Lock(RowLock),
     /// Updated it without changing a key.
@@ -24,48 +24,50 @@ pub enum Mark {
     Update,
 }
 
-impl Mark {
-    fn of(hold: Hold) -> Mark {
+impl MultiXactStatus {
+    fn from_hold(hold: Hold) -> MultiXactStatus {
         match hold {
-            Hold::Lock(strength) => Mark::Lock(strength),
-            Hold::Update(RowLock::Update, _) | Hold::Delete(_) | Hold::Move(_) => Mark::Update,
-            Hold::Update(..) => Mark::NoKeyUpdate,
+            Hold::Lock(strength) => MultiXactStatus::Lock(strength),
+            Hold::Update(RowLock::Update, _) | Hold::Delete(_) | Hold::Move(_) => {
+                MultiXactStatus::Update
+            }
+            Hold::Update(..) => MultiXactStatus::NoKeyUpdate,
         }
     }
 
     fn strength(self) -> RowLock {
         match self {
-            Mark::Lock(strength) => strength,
-            Mark::NoKeyUpdate => RowLock::NoKeyUpdate,
-            Mark::Update => RowLock::Update,
+            MultiXactStatus::Lock(strength) => strength,
+            MultiXactStatus::NoKeyUpdate => RowLock::NoKeyUpdate,
+            MultiXactStatus::Update => RowLock::Update,
         }
     }
 
     fn is_lock(self) -> bool {
-        matches!(self, Mark::Lock(_))
+        matches!(self, MultiXactStatus::Lock(_))
     }
 
     /// One of two by the same transaction: the stronger; an update stays one.
-    fn joined(self, new: Mark) -> Mark {
+    fn combine(self, new: MultiXactStatus) -> MultiXactStatus {
         let strength = self.strength().max(new.strength());
         match (self.is_lock() && new.is_lock(), strength) {
-            (true, strength) => Mark::Lock(strength),
-            (false, RowLock::Update) => Mark::Update,
-            (false, _) => Mark::NoKeyUpdate,
+            (true, strength) => MultiXactStatus::Lock(strength),
+            (false, RowLock::Update) => MultiXactStatus::Update,
+            (false, _) => MultiXactStatus::NoKeyUpdate,
         }
     }
 
     /// As `pgrowlocks` calls it; a lock by a single transaction with `For` before it.
     fn name(self, single: bool) -> &'static str {
         match (self, single) {
-            (Mark::Lock(RowLock::KeyShare), true) => "For Key Share",
-            (Mark::Lock(RowLock::KeyShare), false) => "Key Share",
-            (Mark::Lock(RowLock::Share), true) => "For Share",
-            (Mark::Lock(RowLock::Share), false) => "Share",
-            (Mark::Lock(RowLock::NoKeyUpdate), _) => "For No Key Update",
-            (Mark::Lock(RowLock::Update), _) => "For Update",
-            (Mark::NoKeyUpdate, _) => "No Key Update",
-            (Mark::Update, _) => "Update",
+            (MultiXactStatus::Lock(RowLock::KeyShare), true) => "For Key Share",
+            (MultiXactStatus::Lock(RowLock::KeyShare), false) => "Key Share",
+            (MultiXactStatus::Lock(RowLock::Share), true) => "For Share",
+            (MultiXactStatus::Lock(RowLock::Share), false) => "Share",
+            (MultiXactStatus::Lock(RowLock::NoKeyUpdate), _) => "For No Key Update",
+            (MultiXactStatus::Lock(RowLock::Update), _) => "For Update",
+            (MultiXactStatus::NoKeyUpdate, _) => "No Key Update",
+            (MultiXactStatus::Update, _) => "Update",
         }
     }
 }
@@ -74,24 +76,24 @@ impl Mark {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Xmax {
     /// Of one transaction.
-    One(Xid, Mark),
+    Single(Xid, MultiXactStatus),
     /// Of several: a multixact with its number and its members, by transaction id.
-    Many(u32, Vec<(Xid, Mark)>),
+    Multi(u32, Vec<(Xid, MultiXactStatus)>),
 }
 
 impl Xmax {
     /// The number in the column.
     pub fn number(&self) -> u32 {
         match self {
-            Xmax::One(xid, _) => xid.0,
-            Xmax::Many(number, _) => *number,
+            Xmax::Single(xid, _) => xid.0,
+            Xmax::Multi(number, _) => *number,
         }
     }
 
-    fn members(&self) -> Vec<(Xid, Mark)> {
+    fn members(&self) -> Vec<(Xid, MultiXactStatus)> {
         match self {
-            Xmax::One(xid, mark) => vec![(*xid, *mark)],
-            Xmax::Many(_, members) => members.clone(),
+            Xmax::Single(xid, status) => vec![(*xid, *status)],
+            Xmax::Multi(_, members) => members.clone(),
         }
     }
 }
@@ -100,7 +102,7 @@ impl Xmax {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockedRow {
     /// Page and item.
-    pub place: (u32, u32),
+    pub ctid: (u32, u32),
     /// The transaction id, or the multixact's.
     pub locker: u32,
     /// Whether it is a multixact.
@@ -112,37 +114,40 @@ pub struct LockedRow {
 
 impl Store {
     /// Notes in a version's `xmax` that a transaction locks, updates or deletes it.
-    pub(crate) fn note_xmax(&mut self, id: VersionId, xid: Xid, hold: Hold) {
+    pub(crate) fn record_xmax(&mut self, id: VersionId, xid: Xid, hold: Hold) {
         if !self.world.is_exact() {
             return;
         }
-        let mark = Mark::of(hold);
+        let status = MultiXactStatus::from_hold(hold);
         let old = self.version(id).xmax.clone();
-        let is_dead = self.version(id).death.is_some();
-        let runs = |xid: Xid| self.xid_owner(xid).is_some();
+        let is_dead = self.version(id).deletion.is_some();
+        let is_in_progress = |xid: Xid| self.xid_owner(xid).is_some();
         // What a committed update has left stays in it.
-        let stays =
-            |(xid, mark): &(Xid, Mark)| runs(*xid) || (!mark.is_lock() && is_dead && !runs(*xid));
+        let is_retained = |(xid, status): &(Xid, MultiXactStatus)| {
+            is_in_progress(*xid) || (!status.is_lock() && is_dead && !is_in_progress(*xid))
+        };
         let new = match old.as_deref() {
-            Some(Xmax::One(same, before)) if *same == xid => Xmax::One(xid, before.joined(mark)),
-            Some(old @ Xmax::Many(_, members)) if members.contains(&(xid, mark)) => old.clone(),
+            Some(Xmax::Single(same, before)) if *same == xid => {
+                Xmax::Single(xid, before.combine(status))
+            }
+            Some(old @ Xmax::Multi(_, members)) if members.contains(&(xid, status)) => old.clone(),
             Some(old) => {
                 let mut members = old.members();
-                members.retain(stays);
+                members.retain(is_retained);
                 match members.is_empty() {
-                    true => Xmax::One(xid, mark),
+                    true => Xmax::Single(xid, status),
                     false => {
-                        members.push((xid, mark));
+                        members.push((xid, status));
                         members.sort_unstable();
                         let counters = self.world.counters_mut();
                         counters.multi += 1;
                         let number = counters.multi;
-                        self.number_handed_out();
-                        Xmax::Many(number, members)
+                        self.record_id_change();
+                        Xmax::Multi(number, members)
                     }
                 }
             }
-            None => Xmax::One(xid, mark),
+            None => Xmax::Single(xid, status),
         };
         self.version_mut(id).xmax = Some(Rc::new(new));
     }
@@ -150,13 +155,15 @@ impl Store {
     /// The `xmax` with which the version that replaces `old` begins: locks go on with the row.
     pub(crate) fn carried_xmax(&self, old: VersionId) -> Option<Rc<Xmax>> {
         let xmax = self.version(old).xmax.as_ref()?;
-        let runs = |(xid, _): &(Xid, Mark)| self.xid_owner(*xid).is_some();
-        if !xmax.members().iter().any(runs) {
+        let is_in_progress = |(xid, _): &(Xid, MultiXactStatus)| self.xid_owner(*xid).is_some();
+        if !xmax.members().iter().any(is_in_progress) {
             return None;
         }
         Some(match &**xmax {
-            Xmax::One(xid, _) => Rc::new(Xmax::One(*xid, Mark::Lock(RowLock::KeyShare))),
-            Xmax::Many(..) => Rc::clone(xmax),
+            Xmax::Single(xid, _) => {
+                Rc::new(Xmax::Single(*xid, MultiXactStatus::Lock(RowLock::KeyShare)))
+            }
+            Xmax::Multi(..) => Rc::clone(xmax),
         })
     }
 
@@ -177,14 +184,14 @@ impl Store {
             let Some(xmax) = &self.version(id).xmax else {
                 continue;
             };
-            let multi = matches!(**xmax, Xmax::Many(..));
+            let multi = matches!(**xmax, Xmax::Multi(..));
             let members = xmax.members().into_iter();
             rows.push(LockedRow {
-                place: self.ctid(id),
+                ctid: self.ctid(id),
                 locker: xmax.number(),
                 multi,
                 members: members
-                    .map(|(xid, mark)| (xid, mark.name(!multi), self.top_of(xid)))
+                    .map(|(xid, status)| (xid, status.name(!multi), self.top_level_session(xid)))
                     .collect(),
             });
         }
@@ -194,13 +201,15 @@ impl Store {
     /// Whether a transaction in progress holds the version, other than by its own update.
     fn is_being_modified(&self, session: SessionId, id: VersionId) -> bool {
         let version = self.version(id);
-        let is_made = !matches!(version.birth, Birth::Running { .. });
-        let own_end = version.ender().is_some_and(|e| e.owner.session == session);
-        is_made && !own_end && version.death.is_none() && !version.holders.is_empty()
+        let is_committed = !matches!(version.creation, Creation::InProgress { .. });
+        let own_end = version
+            .pending_modifier()
+            .is_some_and(|e| e.owner.session == session);
+        is_committed && !own_end && version.deletion.is_none() && !version.holders.is_empty()
     }
 
     /// The session whose transaction, not a savepoint in it, has this id.
-    fn top_of(&self, xid: Xid) -> Option<SessionId> {
+    fn top_level_session(&self, xid: Xid) -> Option<SessionId> {
         let owner = self.xid_owner(xid)?;
         let level = self.xact(owner.session).levels.first()?;
         (level.has_own_xid && level.xids[0] == xid).then_some(owner.session)

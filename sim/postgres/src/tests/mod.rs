@@ -16,24 +16,24 @@ pub(super) const TABLE: RelId = RelId(100);
 pub(super) const PKEY: RelId = RelId(101);
 
 /// A server with sessions 0 .. n-1 and a table that has rows (1, 10), (2, 20), ...
-pub(super) struct Bench {
+pub(super) struct Fixture {
     pub(super) store: Store,
 }
 
-impl Bench {
-    pub(super) fn new(sessions: u8, rows: i64) -> Bench {
-        let mut bench = Bench {
+impl Fixture {
+    pub(super) fn new(sessions: u8, rows: i64) -> Fixture {
+        let mut fixture = Fixture {
             store: Store::new(0),
         };
         for _ in 0..sessions {
-            bench.store.open_session(SessionState::default());
+            fixture.store.open_session(SessionState::default());
         }
         let s = SessionId(0);
-        bench.store.begin(s);
-        bench.store.create_heap(s, TABLE);
-        bench.store.create_index(
+        fixture.store.begin(s);
+        fixture.store.create_heap(s, TABLE);
+        fixture.store.create_index(
             s,
-            IndexShape {
+            IndexSpec {
                 rel: PKEY,
                 table: TABLE,
                 unique: true,
@@ -41,19 +41,19 @@ impl Bench {
                 order: Rc::from([(false, false)]),
             },
         );
-        let mut run = Run::new(s);
+        let mut run = StatementJournal::new(s);
         for key in 1..=rows {
-            let inserted = bench.insert(&mut run, key, key * 10);
+            let inserted = fixture.insert(&mut run, key, key * 10);
             assert_eq!(inserted, Ok(UniqueCheck::Unique));
         }
-        bench.store.commit(s);
-        bench
+        fixture.store.commit(s);
+        fixture
     }
 
     /// Inserts a row with its index entry, as one statement of the run's session.
     pub(super) fn insert(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         key: i64,
         value: i64,
     ) -> Result<UniqueCheck, Stop> {
@@ -72,13 +72,13 @@ impl Bench {
     /// The version with this key that the session's new snapshot sees.
     pub(super) fn find(&mut self, session: SessionId, key: i64) -> Option<VersionId> {
         let snapshot = self.store.take_snapshot(session);
-        let found = self.see(session, &snapshot, key);
+        let found = self.find_visible(session, &snapshot, key);
         self.store.drop_snapshot(session, snapshot);
         found
     }
 
     /// The version with this key that a snapshot sees.
-    pub(super) fn see(
+    pub(super) fn find_visible(
         &mut self,
         session: SessionId,
         snapshot: &Snapshot,
@@ -115,7 +115,7 @@ impl Bench {
             .snapshot
             .get_or_insert_with(|| self.store.take_snapshot(session));
         statement.run.rewind();
-        let Some(version) = self.see(session, &snapshot, key) else {
+        let Some(version) = self.find_visible(session, &snapshot, key) else {
             self.end(statement);
             return Ok(WriteOutcome::Deleted);
         };
@@ -155,7 +155,7 @@ impl Bench {
             .snapshot
             .get_or_insert_with(|| self.store.take_snapshot(session));
         statement.run.rewind();
-        let Some(version) = self.see(session, &snapshot, key) else {
+        let Some(version) = self.find_visible(session, &snapshot, key) else {
             self.end(statement);
             return Ok(WriteOutcome::Deleted);
         };
@@ -181,7 +181,7 @@ impl Bench {
             .snapshot
             .get_or_insert_with(|| self.store.take_snapshot(session));
         statement.run.rewind();
-        let Some(version) = self.see(session, &snapshot, key) else {
+        let Some(version) = self.find_visible(session, &snapshot, key) else {
             self.end(statement);
             return Ok(LockOutcome::Deleted);
         };
@@ -211,13 +211,13 @@ impl Bench {
 /// A statement in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Statement {
-    pub(super) run: Run,
+    pub(super) run: StatementJournal,
     pub(super) snapshot: Option<Snapshot>,
 }
 
 pub(super) fn statement(session: SessionId) -> Statement {
     Statement {
-        run: Run::new(session),
+        run: StatementJournal::new(session),
         snapshot: None,
     }
 }

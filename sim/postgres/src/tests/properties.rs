@@ -36,64 +36,64 @@ enum Op {
 }
 
 #[derive(Clone, Debug)]
-enum Flight {
-    Insert(i64, Run),
+enum PendingOp {
+    Insert(i64, StatementJournal),
     Update(Statement, i64, (i64, i64)),
     Delete(Statement, i64),
     Lock(Statement, i64, RowLock, WaitPolicy),
-    Heavy(Run, Tag, LockMode, LockScope),
+    Heavy(StatementJournal, Tag, LockMode, LockScope),
 }
 
 /// A bench whose sessions have statements in flight.
-struct Drive {
-    bench: Bench,
-    flights: [Option<Flight>; SESSIONS as usize],
+struct Driver {
+    fixture: Fixture,
+    pending: [Option<PendingOp>; SESSIONS as usize],
     depth: [u8; SESSIONS as usize],
 }
 
-impl Drive {
-    fn new() -> Drive {
-        Drive {
-            bench: Bench::new(SESSIONS, 2),
-            flights: [const { None }; SESSIONS as usize],
+impl Driver {
+    fn new() -> Driver {
+        Driver {
+            fixture: Fixture::new(SESSIONS, 2),
+            pending: [const { None }; SESSIONS as usize],
             depth: [0; SESSIONS as usize],
         }
     }
 
     /// Whether the session can do this now.
-    fn can(&self, session: u8, op: Op) -> bool {
-        let waits = self.flights[usize::from(session)].is_some();
+    fn is_enabled(&self, session: u8, op: Op) -> bool {
+        let waits = self.pending[usize::from(session)].is_some();
         match op {
-            Op::Resume => waits && self.bench.store.is_granted(SessionId(session)),
+            Op::Resume => waits && self.fixture.store.is_granted(SessionId(session)),
             Op::Cancel => waits,
             _ => !waits,
         }
     }
 
     /// Carries an operation out, if the session can; gives the outcome as text.
-    fn act(&mut self, session: u8, op: Op) -> String {
+    fn apply(&mut self, session: u8, op: Op) -> String {
         let id = SessionId(session);
         let at = usize::from(session);
-        let waits = self.flights[at].is_some();
+        let waits = self.pending[at].is_some();
         match op {
-            Op::Resume if waits && self.bench.store.is_granted(id) => {
-                let Some(flight) = self.flights[at].take() else {
+            Op::Resume if waits && self.fixture.store.is_granted(id) => {
+                let Some(pending_op) = self.pending[at].take() else {
                     return String::new();
                 };
-                self.fly(at, flight)
+                self.run_statement(at, pending_op)
             }
             Op::Cancel if waits => {
-                self.flights[at] = None;
+                self.pending[at] = None;
                 self.depth[at] = 0;
-                self.bench.store.cancel_wait(id);
-                self.bench.store.rollback(id);
+                self.fixture.store.cancel_wait(id);
+                self.fixture.store.rollback(id);
                 "cancelled".to_owned()
             }
             Op::Resume | Op::Cancel => String::new(),
             _ if waits => String::new(),
             _ => {
-                if !self.bench.store.xact(id).is_open() {
-                    self.bench.store.begin(id);
+                if !self.fixture.store.xact(id).is_open() {
+                    self.fixture.store.begin(id);
                 }
                 self.start(session, op)
             }
@@ -103,24 +103,31 @@ impl Drive {
     fn start(&mut self, session: u8, op: Op) -> String {
         let id = SessionId(session);
         let at = usize::from(session);
-        let store = &mut self.bench.store;
+        let store = &mut self.fixture.store;
         match op {
-            Op::Insert(key) => self.fly(at, Flight::Insert(key, Run::new(id))),
-            Op::Update(key, value) => {
-                self.fly(at, Flight::Update(statement(id), key, (key, value)))
+            Op::Insert(key) => {
+                self.run_statement(at, PendingOp::Insert(key, StatementJournal::new(id)))
             }
-            Op::UpdateKey(key, new) => self.fly(at, Flight::Update(statement(id), key, (new, 1))),
-            Op::Delete(key) => self.fly(at, Flight::Delete(statement(id), key)),
+            Op::Update(key, value) => {
+                self.run_statement(at, PendingOp::Update(statement(id), key, (key, value)))
+            }
+            Op::UpdateKey(key, new) => {
+                self.run_statement(at, PendingOp::Update(statement(id), key, (new, 1)))
+            }
+            Op::Delete(key) => self.run_statement(at, PendingOp::Delete(statement(id), key)),
             Op::Lock(key, strength, policy) => {
-                self.fly(at, Flight::Lock(statement(id), key, strength, policy))
+                self.run_statement(at, PendingOp::Lock(statement(id), key, strength, policy))
             }
             Op::Advisory(key, mode, scope, WaitPolicy::Block) => {
                 let tag = Tag::Advisory(AdvisoryKey::Big(key));
-                self.fly(at, Flight::Heavy(Run::new(id), tag, mode, scope))
+                self.run_statement(
+                    at,
+                    PendingOp::Heavy(StatementJournal::new(id), tag, mode, scope),
+                )
             }
             Op::Advisory(key, mode, scope, policy) => {
                 let tag = Tag::Advisory(AdvisoryKey::Big(key));
-                let outcome = store.lock(&mut Run::new(id), tag, mode, scope, policy);
+                let outcome = store.lock(&mut StatementJournal::new(id), tag, mode, scope, policy);
                 format!("{outcome:?}")
             }
             Op::Unlock(key) => {
@@ -129,9 +136,9 @@ impl Drive {
             }
             Op::Table(mode) => {
                 let tag = Tag::Relation(TABLE);
-                self.fly(
+                self.run_statement(
                     at,
-                    Flight::Heavy(Run::new(id), tag, mode, LockScope::Transaction),
+                    PendingOp::Heavy(StatementJournal::new(id), tag, mode, LockScope::Transaction),
                 )
             }
             Op::Savepoint if self.depth[at] < 3 => {
@@ -169,13 +176,13 @@ impl Drive {
                 }
                 format!("{checked:?}")
             }
-            Op::Finish(whose, commits) => {
-                let done = store.finish_prepared(&whose.to_string(), commits);
+            Op::Finish(owner, commits) => {
+                let done = store.finish_prepared(&owner.to_string(), commits);
                 format!("{done:?}")
             }
             Op::Snapshot if store.xact(id).snapshots.is_empty() => {
                 store.take_snapshot(id);
-                store.snapshot_persists();
+                store.record_long_lived_snapshot();
                 String::new()
             }
             _ => String::new(),
@@ -183,52 +190,52 @@ impl Drive {
     }
 
     /// Runs a statement; keeps it if it waits, rolls back if it fails.
-    fn fly(&mut self, at: usize, flight: Flight) -> String {
-        let bench = &mut self.bench;
-        let mut flight = flight;
-        let (waits, fails, text) = match &mut flight {
-            Flight::Insert(key, run) => {
+    fn run_statement(&mut self, at: usize, pending_op: PendingOp) -> String {
+        let fixture = &mut self.fixture;
+        let mut pending_op = pending_op;
+        let (waits, fails, text) = match &mut pending_op {
+            PendingOp::Insert(key, run) => {
                 run.rewind();
-                let outcome = bench.insert(run, *key, 1);
+                let outcome = fixture.insert(run, *key, 1);
                 let fails = !matches!(outcome, Ok(UniqueCheck::Unique));
-                (outcome == Err(Stop::Wait), fails, kind(&outcome))
+                (outcome == Err(Stop::Wait), fails, outcome_kind(&outcome))
             }
-            Flight::Update(statement, key, new) => {
-                let outcome = bench.update(statement, *key, *new);
+            PendingOp::Update(statement, key, new) => {
+                let outcome = fixture.update(statement, *key, *new);
                 let waits = outcome == Err(Stop::Wait);
-                (waits, outcome.is_err(), kind(&outcome))
+                (waits, outcome.is_err(), outcome_kind(&outcome))
             }
-            Flight::Delete(statement, key) => {
-                let outcome = bench.delete(statement, *key);
+            PendingOp::Delete(statement, key) => {
+                let outcome = fixture.delete(statement, *key);
                 let waits = outcome == Err(Stop::Wait);
-                (waits, outcome.is_err(), kind(&outcome))
+                (waits, outcome.is_err(), outcome_kind(&outcome))
             }
-            Flight::Lock(statement, key, strength, policy) => {
-                let outcome = bench.lock(statement, *key, *strength, *policy);
+            PendingOp::Lock(statement, key, strength, policy) => {
+                let outcome = fixture.lock(statement, *key, *strength, *policy);
                 let waits = outcome == Err(Stop::Wait);
-                (waits, outcome.is_err(), kind(&outcome))
+                (waits, outcome.is_err(), outcome_kind(&outcome))
             }
-            Flight::Heavy(run, tag, mode, scope) => {
+            PendingOp::Heavy(run, tag, mode, scope) => {
                 run.rewind();
-                let outcome = bench
+                let outcome = fixture
                     .store
                     .lock(run, *tag, *mode, *scope, WaitPolicy::Block);
                 let waits = outcome == Err(Stop::Wait);
-                (waits, outcome.is_err(), kind(&outcome))
+                (waits, outcome.is_err(), outcome_kind(&outcome))
             }
         };
         if waits {
-            self.bench.store.snapshot_persists();
-            self.flights[at] = Some(flight);
+            self.fixture.store.record_long_lived_snapshot();
+            self.pending[at] = Some(pending_op);
         } else if fails {
             self.depth[at] = 0;
-            self.bench.store.rollback(SessionId(at as u8));
+            self.fixture.store.rollback(SessionId(at as u8));
         }
         text
     }
 
     fn dump(&self) -> String {
-        self.bench
+        self.fixture
             .store
             .world
             .objects()
@@ -238,7 +245,7 @@ impl Drive {
 }
 
 /// The outcome without version ids, which are not canonical.
-fn kind(outcome: &impl std::fmt::Debug) -> String {
+fn outcome_kind(outcome: &impl std::fmt::Debug) -> String {
     let text = format!("{outcome:?}");
     text.chars()
         .take_while(|c| !"0123456789".contains(*c))
@@ -286,7 +293,7 @@ fn op() -> impl Strategy<Value = Op> {
         3 => Just(Op::Commit),
         1 => Just(Op::Rollback),
         1 => Just(Op::Prepare),
-        2 => (0..SESSIONS, any::<bool>()).prop_map(|(whose, commits)| Op::Finish(whose, commits)),
+        2 => (0..SESSIONS, any::<bool>()).prop_map(|(owner, commits)| Op::Finish(owner, commits)),
         1 => Just(Op::Snapshot),
         4 => Just(Op::Resume),
         1 => Just(Op::Cancel),
@@ -298,10 +305,10 @@ fn ops(count: usize) -> impl Strategy<Value = Vec<(u8, Op)>> {
 }
 
 /// One step with its footprint, from the present state.
-fn step(drive: &mut Drive, session: u8, op: Op) -> (String, Footprint) {
-    drive.bench.store.begin_footprint();
-    let text = drive.act(session, op);
-    (text, drive.bench.store.footprint())
+fn step(driver: &mut Driver, session: u8, op: Op) -> (String, Footprint) {
+    driver.fixture.store.begin_footprint();
+    let text = driver.apply(session, op);
+    (text, driver.fixture.store.footprint())
 }
 
 proptest! {
@@ -309,21 +316,21 @@ proptest! {
 
     #[test]
     fn undo_restores_every_object(before in ops(25), after in ops(25)) {
-        let mut drive = Drive::new();
+        let mut drive = Driver::new();
         for (session, op) in before {
-            drive.act(session, op);
+            drive.apply(session, op);
         }
-        let fingerprint = drive.bench.store.fingerprint();
+        let fingerprint = drive.fixture.store.fingerprint();
         let dump = drive.dump();
-        let mark = drive.bench.store.mark();
+        let mark = drive.fixture.store.mark();
         for (session, op) in after {
-            drive.act(session, op);
-            let kept = drive.bench.store.fingerprint();
-            prop_assert_eq!(kept, drive.bench.store.world.fingerprint_from_scratch());
+            drive.apply(session, op);
+            let kept = drive.fixture.store.fingerprint();
+            prop_assert_eq!(kept, drive.fixture.store.world.fingerprint_from_scratch());
         }
-        drive.bench.store.undo_to(mark);
+        drive.fixture.store.undo_to(mark);
         prop_assert_eq!(drive.dump(), dump);
-        prop_assert_eq!(drive.bench.store.fingerprint(), fingerprint);
+        prop_assert_eq!(drive.fixture.store.fingerprint(), fingerprint);
     }
 
     #[test]
@@ -331,47 +338,47 @@ proptest! {
         before in ops(10),
         after in ops(10),
     ) {
-        let mut drive = Drive::new();
-        let start = drive.bench.store.mark();
+        let mut drive = Driver::new();
+        let start = drive.fixture.store.mark();
         for (session, op) in before {
-            drive.act(session, op);
-            drive.bench.store.fingerprint();
+            drive.apply(session, op);
+            drive.fixture.store.fingerprint();
         }
-        drive.bench.store.show_numbers();
-        let mark = drive.bench.store.mark();
-        let fingerprint = drive.bench.store.fingerprint();
+        drive.fixture.store.track_exact_ids();
+        let mark = drive.fixture.store.mark();
+        let fingerprint = drive.fixture.store.fingerprint();
         for (session, op) in after {
-            drive.act(session, op);
-            drive.bench.store.fingerprint();
+            drive.apply(session, op);
+            drive.fixture.store.fingerprint();
         }
-        drive.bench.store.undo_to(mark);
-        prop_assert_eq!(drive.bench.store.fingerprint(), fingerprint);
-        drive.bench.store.undo_to(start);
-        let kept = drive.bench.store.fingerprint();
-        prop_assert_eq!(kept, drive.bench.store.world.fingerprint_from_scratch());
+        drive.fixture.store.undo_to(mark);
+        prop_assert_eq!(drive.fixture.store.fingerprint(), fingerprint);
+        drive.fixture.store.undo_to(start);
+        let kept = drive.fixture.store.fingerprint();
+        prop_assert_eq!(kept, drive.fixture.store.world.fingerprint_from_scratch());
     }
 
     #[test]
     fn when_all_have_ended_only_rows_and_session_locks_are_left(steps in ops(40)) {
-        let mut drive = Drive::new();
+        let mut drive = Driver::new();
         for (session, op) in steps {
-            drive.act(session, op);
+            drive.apply(session, op);
         }
         for session in 0..SESSIONS {
-            drive.bench.store.end_session(SessionId(session));
+            drive.fixture.store.end_session(SessionId(session));
         }
         for session in 0..SESSIONS {
-            let _ = drive.bench.store.finish_prepared(&session.to_string(), session == 0);
+            let _ = drive.fixture.store.finish_prepared(&session.to_string(), session == 0);
         }
-        prop_assert_eq!(drive.bench.store.locks(), []);
-        prop_assert_eq!(drive.bench.store.queues().count(), 0);
-        let items = drive.bench.store.scan(TABLE);
+        prop_assert_eq!(drive.fixture.store.locks(), []);
+        prop_assert_eq!(drive.fixture.store.queues().count(), 0);
+        let items = drive.fixture.store.scan(TABLE);
         for item in items.iter() {
-            let version = drive.bench.store.version(*item);
-            prop_assert_eq!(version.birth, Birth::Settled);
-            prop_assert!(version.holders.is_empty() && version.death.is_none());
+            let version = drive.fixture.store.version(*item);
+            prop_assert_eq!(version.creation, Creation::Settled);
+            prop_assert!(version.holders.is_empty() && version.deletion.is_none());
         }
-        prop_assert_eq!(drive.bench.store.index(PKEY).entries.len(), items.len());
+        prop_assert_eq!(drive.fixture.store.index(PKEY).entries.len(), items.len());
     }
 
     #[test]
@@ -381,21 +388,21 @@ proptest! {
         b in op(),
         sessions in prop_oneof![Just((0, 1)), Just((1, 2)), Just((2, 0))],
     ) {
-        let mut drive = Drive::new();
+        let mut drive = Driver::new();
         for (session, op) in before {
-            drive.act(session, op);
+            drive.apply(session, op);
         }
-        if !drive.can(sessions.0, a) || !drive.can(sessions.1, b) {
+        if !drive.is_enabled(sessions.0, a) || !drive.is_enabled(sessions.1, b) {
             return Ok(());
         }
-        let flights = drive.flights.clone();
+        let flights = drive.pending.clone();
         let depth = drive.depth;
-        let mark = drive.bench.store.mark();
+        let mark = drive.fixture.store.mark();
         let (outcome_a, footprint_a) = step(&mut drive, sessions.0, a);
         let (outcome_ab, footprint_ab) = step(&mut drive, sessions.1, b);
-        let end_ab = drive.bench.store.fingerprint();
-        drive.bench.store.undo_to(mark);
-        drive.flights = flights;
+        let end_ab = drive.fixture.store.fingerprint();
+        drive.fixture.store.undo_to(mark);
+        drive.pending = flights;
         drive.depth = depth;
         let (outcome_b, footprint_b) = step(&mut drive, sessions.1, b);
         if footprint_a.conflicts(&footprint_b) {
@@ -404,7 +411,7 @@ proptest! {
         let (outcome_ba, footprint_ba) = step(&mut drive, sessions.0, a);
         prop_assert_eq!(outcome_a, outcome_ba, "{:?}", a);
         prop_assert_eq!(outcome_b, outcome_ab, "{:?}", b);
-        prop_assert_eq!(end_ab, drive.bench.store.fingerprint());
+        prop_assert_eq!(end_ab, drive.fixture.store.fingerprint());
         let _ = (footprint_ab, footprint_ba);
     }
 }

@@ -62,7 +62,7 @@ fn table_locks() {
     assert_eq!(cells.len(), 64);
     for (a, b, conflict) in cells {
         assert_eq!(
-            conflicts(by_name(&a)).has(by_name(&b)),
+            conflicts(by_name(&a)).contains(by_name(&b)),
             conflict,
             "{a} and {b}"
         );

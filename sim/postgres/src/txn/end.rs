@@ -6,10 +6,10 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
-use crate::session::state::{Block, Flight, Waiting};
+use crate::session::state::{BlockState, PendingRequest, WaitReason};
 use crate::storage::object::name;
 use crate::{Store, errors};
-use rowlock_engine::database::{Answer, Request};
+use rowlock_engine::database::{Request, Response};
 use rowlock_engine::server_ids;
 
 /// The process number of a session, as `pg_backend_pid()` gives it.
@@ -20,14 +20,14 @@ pub fn pid(session: SessionId) -> i64 {
 impl Store {
     /// Commits the open transaction of a session.
     pub(crate) fn commit_block(&mut self, session: SessionId) {
-        self.leave_instant(session);
+        self.record_start_time_dependency(session);
         self.commit_temporary(session);
         self.commit_catalog(session);
-        self.commit_notifying(session);
+        self.commit_notifications(session);
         self.commit(session);
         let state = self.session_mut(session);
-        state.keep_cursors(|cursor| {
-            cursor.lasts = cursor.hold;
+        state.retain_cursors(|cursor| {
+            cursor.committed = cursor.hold;
             cursor.hold
         });
         state.settings.commit();
@@ -46,7 +46,7 @@ impl Store {
 
     /// Hands the open transaction of a session over under an identifier, and leaves the block.
     pub(crate) fn prepare_block(&mut self, session: SessionId, identifier: &Arc<str>) {
-        self.leave_instant(session);
+        self.record_start_time_dependency(session);
         self.prepare(session, identifier);
         let state = self.session_mut(session);
         state.settings.commit();
@@ -55,10 +55,10 @@ impl Store {
 
     /// A transaction ends. While it is open, others do not begin in the instant in which it began: its end
     /// depends on the clock, which they move. One that no other step has seen keeps nobody off.
-    fn leave_instant(&mut self, session: SessionId) {
+    fn record_start_time_dependency(&mut self, session: SessionId) {
         let now = self.now_unrecorded();
         let state = self.session(session);
-        let is_seen = state.block != Block::Idle || state.flight.is_some();
+        let is_seen = state.block != BlockState::Idle || state.pending.is_some();
         if is_seen && state.transaction.is_some_and(|t| t.start_micros == now) {
             self.now_micros();
         }
@@ -66,13 +66,13 @@ impl Store {
 
     /// Rolls the transaction back, also a failed one, and leaves the block.
     pub(crate) fn abort_block(&mut self, session: SessionId) {
-        self.leave_instant(session);
+        self.record_start_time_dependency(session);
         if self.xact(session).is_open() {
             self.rollback_catalog(session, 0);
             self.rollback(session);
         }
         let state = self.session_mut(session);
-        state.keep_cursors(|cursor| cursor.lasts);
+        state.retain_cursors(|cursor| cursor.committed);
         state.settings.abort();
         state.close_transaction();
     }
@@ -81,8 +81,8 @@ impl Store {
     /// block stays open as failed.
     pub(crate) fn fail_block(&mut self, session: SessionId) {
         match self.session(session).block {
-            Block::Idle | Block::Implicit => self.abort_block(session),
-            Block::Open => {
+            BlockState::Idle | BlockState::Implicit => self.abort_block(session),
+            BlockState::Open => {
                 // Blocks of functions that catch errors, which the error has left.
                 while self.xact(session).levels.len() > self.session(session).savepoints.len() + 1 {
                     self.rollback_savepoint(session);
@@ -96,9 +96,9 @@ impl Store {
                 } else {
                     self.rollback_savepoint(session);
                 }
-                self.session_mut(session).block = Block::Failed;
+                self.session_mut(session).block = BlockState::Failed;
             }
-            Block::Failed => {}
+            BlockState::Failed => {}
         }
     }
 
@@ -108,7 +108,7 @@ impl Store {
         self.rollback_catalog(session, level);
         self.rollback_level(session);
         let state = self.session_mut(session);
-        state.keep_cursors(|cursor| cursor.lasts || cursor.level < level);
+        state.retain_cursors(|cursor| cursor.committed || cursor.level < level);
         state.settings.rollback();
         if state.deferred.iter().any(|d| d.level >= level) {
             Rc::make_mut(&mut state.deferred).retain(|d| d.level < level);
@@ -117,9 +117,9 @@ impl Store {
 
     /// Gives the catalogue changes of a released savepoint to its parent, and what it said.
     pub(crate) fn release_catalog(&mut self, session: SessionId, level: u8) {
-        self.release_notifying(session, level);
+        self.release_notify_level(session, level);
         if !self.session(session).cursors.is_empty() {
-            self.session_mut(session).keep_cursors(|cursor| {
+            self.session_mut(session).retain_cursors(|cursor| {
                 cursor.level = cursor.level.min(level.saturating_sub(1));
                 true
             });
@@ -131,17 +131,17 @@ impl Store {
 
     /// Undoes what the transaction has asked of the catalogue and said to others.
     fn rollback_catalog(&mut self, session: SessionId, level: u8) {
-        self.forget_notifying(session, level);
+        self.rollback_notify_level(session, level);
         if self.has_catalog_edits(session) {
             self.catalog_mut().rollback(session, level);
         }
     }
 
     /// A request that waits is given up with an error.
-    pub(crate) fn abandon(&mut self, session: SessionId) {
-        self.leave_instant(session);
+    pub(crate) fn abort_request(&mut self, session: SessionId) {
+        self.record_start_time_dependency(session);
         self.cancel_wait(session);
-        self.set_flight(session, None);
+        self.set_pending(session, None);
         self.fail_block(session);
         self.end_statement(session);
     }
@@ -159,28 +159,28 @@ impl Store {
         );
         if kept > 0 {
             self.keep_snapshots(session, kept);
-        } else if self.forget_snapshots(session) {
+        } else if self.release_snapshots(session) {
             self.settle_commits();
         }
     }
 
     /// Ends a session from the server's side.
-    pub(crate) fn end(&mut self, session: SessionId, error: DbError) {
-        if self.session(session).gone.is_some() {
+    pub(crate) fn terminate_session(&mut self, session: SessionId, error: DbError) {
+        if self.session(session).terminated.is_some() {
             return;
         }
-        self.leave_instant(session);
+        self.record_start_time_dependency(session);
         if self.xact(session).is_open() {
             self.rollback_catalog(session, 0);
         }
         self.end_session(session);
         self.discard_temporary(session);
         self.stop_listening(session);
-        self.set_flight(session, None);
+        self.set_pending(session, None);
         let state = self.session_mut(session);
         state.settings.abort();
         state.close_transaction();
-        state.gone = Some(Box::new(error));
+        state.terminated = Some(Box::new(error));
     }
 
     /// Another session's `pg_terminate_backend` or `pg_cancel_backend`; whether there is such a session.
@@ -189,35 +189,35 @@ impl Store {
     /// interested in being cancelled.
     pub(crate) fn interrupt(&mut self, session: SessionId, error: DbError) -> bool {
         self.world.footprint.write(name::SIGNALS);
-        if self.session(session).gone.is_some() {
+        if self.session(session).terminated.is_some() {
             return false;
         }
         let fatal = error.code == errors::terminated().code;
-        let flight = self.session(session).flight.clone();
-        match flight {
-            None if fatal => self.end(session, error),
+        let pending = self.session(session).pending.clone();
+        match pending {
+            None if fatal => self.terminate_session(session, error),
             None => {}
-            Some(flight) if matches!(flight.waiting, Waiting::Nothing(_)) && !fatal => {}
-            Some(flight) => {
+            Some(pending) if matches!(pending.waiting, WaitReason::Interrupted(_)) && !fatal => {}
+            Some(pending) => {
                 if fatal {
-                    self.end(session, error.clone());
+                    self.terminate_session(session, error.clone());
                 } else {
-                    self.abandon(session);
+                    self.abort_request(session);
                 }
-                let answer = match &flight.request {
-                    Request::Exec(..) => Answer::Exec(Err(error)),
-                    Request::Batch(_) if fatal => Answer::Batch(Err(error)),
-                    Request::Batch(_) => Answer::Batch(Ok(rowlock_model::Batch {
-                        replies: flight.replies.clone(),
+                let response = match &pending.request {
+                    Request::Exec(..) => Response::Exec(Err(error)),
+                    Request::Batch(_) if fatal => Response::Batch(Err(error)),
+                    Request::Batch(_) => Response::Batch(Ok(rowlock_model::BatchResult {
+                        replies: pending.replies.clone(),
                         error: Some(error),
                         status: self.session(session).status(),
                     })),
                 };
-                let answered = Flight {
-                    waiting: Waiting::Nothing(Box::new(answer)),
-                    ..Flight::clone(&flight)
+                let interrupted = PendingRequest {
+                    waiting: WaitReason::Interrupted(Box::new(response)),
+                    ..PendingRequest::clone(&pending)
                 };
-                self.set_flight(session, Some(Rc::new(answered)));
+                self.set_pending(session, Some(Rc::new(interrupted)));
             }
         }
         true

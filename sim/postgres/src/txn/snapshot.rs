@@ -30,9 +30,9 @@ impl Store {
     /// [`drop_snapshot`](Self::drop_snapshot) or the end of the transaction.
     pub fn take_snapshot(&mut self, session: SessionId) -> Snapshot {
         let counters = self.world.counters_mut();
-        counters.kept += 1;
+        counters.snapshot_count += 1;
         let csn = counters.csn;
-        self.note_xmin(session);
+        self.record_xmin(session);
         let xact = self.xact_mut(session);
         xact.snapshots.push(csn);
         Snapshot {
@@ -56,8 +56,8 @@ impl Store {
         let snapshots = &mut self.xact_mut(session).snapshots;
         if let Some(at) = snapshots.iter().rposition(|csn| *csn == snapshot.csn) {
             snapshots.remove(at);
-            self.world.counters_mut().kept -= 1;
-            self.forget_xmin(session);
+            self.world.counters_mut().snapshot_count -= 1;
+            self.clear_xmin(session);
             self.settle_commits();
         }
     }
@@ -65,14 +65,14 @@ impl Store {
     /// A statement is analysed under a snapshot of its own already: while it waits for the lock of
     /// its table, views show an `xmin`.
     #[inline]
-    pub(crate) fn note_xmin(&mut self, session: SessionId) {
-        if self.has_viewers() && self.xact(session).snapshots.is_empty() {
+    pub(crate) fn record_xmin(&mut self, session: SessionId) {
+        if self.tracks_views() && self.xact(session).snapshots.is_empty() {
             self.xact_mut(session).xmin = Some(self.xid_bounds().0);
         }
     }
 
     /// Once no snapshot is kept, no transaction is kept in mind either.
-    pub(crate) fn forget_xmin(&mut self, session: SessionId) {
+    pub(crate) fn clear_xmin(&mut self, session: SessionId) {
         let xact = self.xact(session);
         if xact.xmin.is_some() && xact.snapshots.is_empty() {
             self.xact_mut(session).xmin = None;
@@ -81,20 +81,20 @@ impl Store {
 
     /// Lets go of all snapshots of a session; whether there were any. The caller settles commits.
     #[inline]
-    pub(crate) fn forget_snapshots(&mut self, session: SessionId) -> bool {
+    pub(crate) fn release_snapshots(&mut self, session: SessionId) -> bool {
         let xact = self.xact_mut(session);
         xact.xmin = None;
         let forgotten = xact.snapshots.len();
         xact.snapshots.clear();
         if forgotten > 0 {
-            self.world.counters_mut().kept -= forgotten as u32;
+            self.world.counters_mut().snapshot_count -= forgotten as u32;
         }
         forgotten > 0
     }
 
     /// To be called when a snapshot outlives the step that took it (REPEATABLE READ, or a statement
     /// that waits): from then on it depends on the order of commits.
-    pub fn snapshot_persists(&mut self) {
+    pub fn record_long_lived_snapshot(&mut self) {
         self.world
             .footprint
             .read(crate::storage::object::name::COMMITS);
@@ -104,7 +104,7 @@ impl Store {
     /// snapshot is kept at all.
     #[inline]
     pub(crate) fn horizon(&self) -> Option<u64> {
-        if self.world.counters().kept == 0 {
+        if self.world.counters().snapshot_count == 0 {
             return None;
         }
         let kept = self

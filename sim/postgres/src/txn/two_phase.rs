@@ -11,32 +11,32 @@
 use std::hash::Hash;
 use std::sync::Arc;
 
-use rowlock_engine::trace::Trace;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
 use crate::lock::Tag;
 use crate::storage::object::{Key, Object, name};
 use crate::storage::store::Server;
-use crate::storage::version::Birth;
+use crate::storage::version::Creation;
 use crate::{Store, VersionId, Xact, Xid, errors};
 use rowlock_engine::world::{Digest, Slot};
 
 /// The number of the first seat; those below are sessions.
-pub(crate) const FIRST_SEAT: u8 = 192;
+pub(crate) const FIRST_DUMMY_SESSION: u8 = 192;
 
 /// How many transactions can be prepared at a time (`max_prepared_transactions`): as many as on the
 /// throwaway servers on which schedules are replayed.
-pub(crate) const MOST_PREPARED: u8 = 10;
+pub(crate) const MAX_PREPARED_TRANSACTIONS: u8 = 10;
 
 /// The longest identifier, in bytes.
-const LONGEST_IDENTIFIER: usize = 199;
+const MAX_IDENTIFIER_LEN: usize = 199;
 
 /// A prepared transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prepared {
     /// Who stands for it.
-    pub seat: SessionId,
+    pub dummy_session: SessionId,
     /// The session that prepared it; it may be gone.
     pub session: SessionId,
     /// Its identifier.
@@ -48,8 +48,8 @@ pub struct Prepared {
 }
 
 /// Whether a number is that of a prepared transaction, not of a session.
-pub(crate) fn is_seat(session: SessionId) -> bool {
-    session.0 >= FIRST_SEAT
+pub(crate) fn is_dummy_session(session: SessionId) -> bool {
+    session.0 >= FIRST_DUMMY_SESSION
 }
 
 impl Server {
@@ -57,23 +57,25 @@ impl Server {
     pub(crate) fn digest_prepared(&self, digest: &mut Digest) {
         digest.word(self.prepared.len() as u64);
         for prepared in &self.prepared {
-            (prepared.seat, prepared.session).hash(digest);
+            (prepared.dummy_session, prepared.session).hash(digest);
             prepared.identifier.hash(digest);
-            digest.instant(prepared.at_micros);
+            digest.timestamp(prepared.at_micros);
         }
     }
 
     /// All sessions that were ever opened, ascending, then those who stand for prepared transactions.
-    pub(crate) fn everybody(&self) -> impl Iterator<Item = SessionId> + use<> {
+    pub(crate) fn all_sessions(&self) -> impl Iterator<Item = SessionId> + use<> {
         let taken = self.prepared.iter();
-        let mut seats: u16 = taken.fold(0, |set, p| set | 1 << (p.seat.0 - FIRST_SEAT));
-        let mut seat = FIRST_SEAT;
+        let mut dummies: u16 = taken.fold(0, |set, p| {
+            set | 1 << (p.dummy_session.0 - FIRST_DUMMY_SESSION)
+        });
+        let mut dummy = FIRST_DUMMY_SESSION;
         let prepared = std::iter::from_fn(move || {
-            while seats != 0 {
-                let is_taken = seats & 1 != 0;
-                let found = SessionId(seat);
-                seats >>= 1;
-                seat += 1;
+            while dummies != 0 {
+                let is_taken = dummies & 1 != 0;
+                let found = SessionId(dummy);
+                dummies >>= 1;
+                dummy += 1;
                 if is_taken {
                     return Some(found);
                 }
@@ -92,11 +94,11 @@ impl Store {
     }
 
     /// The session that began the transaction of somebody; the own number for a session.
-    pub(crate) fn beginner(&self, somebody: SessionId) -> SessionId {
+    pub(crate) fn originating_session(&self, owner: SessionId) -> SessionId {
         let mut prepared = self.server().prepared.iter();
         prepared
-            .find(|p| p.seat == somebody)
-            .map_or(somebody, |p| p.session)
+            .find(|p| p.dummy_session == owner)
+            .map_or(owner, |p| p.session)
     }
 
     /// Whether the open transaction of a session could be prepared under an identifier. All that can
@@ -114,16 +116,16 @@ impl Store {
             let message = "cannot PREPARE a transaction that has operated on temporary objects";
             return Err(DbError::postgres("0A000", message));
         }
-        if identifier.len() > LONGEST_IDENTIFIER {
+        if identifier.len() > MAX_IDENTIFIER_LEN {
             return Err(errors::long_identifier(identifier));
         }
         if self.prepared().iter().any(|p| &*p.identifier == identifier) {
             return Err(errors::identifier_in_use(identifier));
         }
-        if self.prepared().len() >= usize::from(MOST_PREPARED) {
+        if self.prepared().len() >= usize::from(MAX_PREPARED_TRANSACTIONS) {
             return Err(errors::too_many_prepared());
         }
-        if self.session(session).notifying.is_pending() {
+        if self.session(session).notify.is_pending() {
             return Err(errors::prepare_with_notifications());
         }
         let xact = self.xact(session);
@@ -149,23 +151,23 @@ impl Store {
             self.release_catalog(session, level);
         }
         let xid = self.ensure_xid(session);
-        let seat = self.free_seat();
-        self.world.trace.push(session, Trace::Prepared(seat));
+        let dummy = self.free_dummy_session();
+        self.world.trace.push(session, TraceEvent::Prepared(dummy));
         let at_micros = self.now_micros();
         let held = self.held_versions(session, 0);
-        self.record_handover(session, seat, &held);
+        self.record_transfer(session, dummy, &held);
         self.server_mut().prepared.push(Prepared {
-            seat,
+            dummy_session: dummy,
             session,
             identifier: Arc::clone(identifier),
             at_micros,
             xid,
         });
-        let had_snapshots = self.forget_snapshots(session);
+        let had_snapshots = self.release_snapshots(session);
         let xact = self.xact_mut(session);
         let levels = std::mem::take(&mut xact.levels);
         let command = std::mem::take(&mut xact.command);
-        xact.common.clear();
+        xact.main_table_locks.clear();
         let mut tags: Vec<Tag> = Vec::new();
         tags.extend(levels.iter().flat_map(|l| &l.locks).map(|(tag, _)| *tag));
         tags.extend(
@@ -174,24 +176,24 @@ impl Store {
                 .flat_map(|l| &l.xids)
                 .map(|x| Tag::Transaction(*x)),
         );
-        let theirs = Xact {
+        let prepared_xact = Xact {
             levels,
             command,
-            ..Xact::new(seat)
+            ..Xact::new(dummy)
         };
         self.world
-            .create(Some(Key::Xact(seat)), Object::Xact(theirs));
+            .create(Some(Key::Xact(dummy)), Object::Xact(prepared_xact));
         for version in held {
-            self.hand_over_version(version, session, seat);
+            self.transfer_version(version, session, dummy);
         }
         tags.sort_unstable();
         tags.dedup();
         for tag in tags {
-            self.hand_over_lock(tag, session, seat);
+            self.transfer_lock(tag, session, dummy);
         }
-        self.ssi_hand_over(session, seat, xid);
+        self.ssi_transfer(session, dummy, xid);
         if self.has_catalog_edits(session) {
-            self.catalog_mut().hand_over(session, seat);
+            self.catalog_mut().transfer_edits(session, dummy);
         }
         if had_snapshots {
             self.settle_commits();
@@ -213,18 +215,18 @@ impl Store {
             return Err(errors::not_prepared(identifier));
         };
         self.world.footprint.write(name::PREPARED);
-        let seat = self.server().prepared[at].seat;
+        let dummy = self.server().prepared[at].dummy_session;
         if commits {
-            self.commit_catalog(seat);
-            self.ssi_wrote(seat);
-            self.commit(seat);
+            self.commit_catalog(dummy);
+            self.ssi_mark_wrote(dummy);
+            self.commit(dummy);
         } else {
-            if self.has_catalog_edits(seat) {
-                self.catalog_mut().rollback(seat, 0);
+            if self.has_catalog_edits(dummy) {
+                self.catalog_mut().rollback(dummy, 0);
             }
-            self.rollback(seat);
+            self.rollback(dummy);
         }
-        let slot = self.xact_slot(seat);
+        let slot = self.xact_slot(dummy);
         self.world.remove(slot);
         // As the server's list does: the last takes the place of the one that goes.
         self.server_mut().prepared.swap_remove(at);
@@ -233,25 +235,25 @@ impl Store {
 
     /// Where the transaction of a seat is.
     #[cold]
-    pub(crate) fn seat_slot(&self, seat: SessionId) -> Slot {
-        match self.world.find(Key::Xact(seat)) {
+    pub(crate) fn dummy_xact_slot(&self, dummy: SessionId) -> Slot {
+        match self.world.find(Key::Xact(dummy)) {
             Some(slot) => slot,
-            None => panic!("{seat:?} stands for no prepared transaction"),
+            None => panic!("{dummy:?} stands for no prepared transaction"),
         }
     }
 
-    fn free_seat(&self) -> SessionId {
+    fn free_dummy_session(&self) -> SessionId {
         let prepared = &self.server().prepared;
-        let is_free = |seat: &u8| !prepared.iter().any(|p| p.seat.0 == *seat);
-        match (FIRST_SEAT..FIRST_SEAT + MOST_PREPARED).find(is_free) {
-            Some(seat) => SessionId(seat),
+        let is_free = |dummy: &u8| !prepared.iter().any(|p| p.dummy_session.0 == *dummy);
+        match (FIRST_DUMMY_SESSION..FIRST_DUMMY_SESSION + MAX_PREPARED_TRANSACTIONS).find(is_free) {
+            Some(dummy) => SessionId(dummy),
             None => panic!("the number of prepared transactions was checked"),
         }
     }
 
-    fn hand_over_version(&mut self, id: VersionId, from: SessionId, to: SessionId) {
+    fn transfer_version(&mut self, id: VersionId, from: SessionId, to: SessionId) {
         let version = self.version_mut(id);
-        if let Birth::Running { owner, .. } = &mut version.birth
+        if let Creation::InProgress { owner, .. } = &mut version.creation
             && owner.session == from
         {
             owner.session = to;
@@ -265,13 +267,13 @@ impl Store {
 
     /// The queue of a lock, if there is one, learns who holds it now. Nobody can be granted anything
     /// by that.
-    fn hand_over_lock(&mut self, tag: Tag, from: SessionId, to: SessionId) {
+    fn transfer_lock(&mut self, tag: Tag, from: SessionId, to: SessionId) {
         let Some(slot) = self.world.find(Key::Lock(tag)) else {
             return;
         };
         let (kept, given) = match tag {
             Tag::Transaction(_) => (Default::default(), self.queue(slot).held_by(from)),
-            _ => (self.modes_listed(from, tag), self.modes_listed(to, tag)),
+            _ => (self.held_modes(from, tag), self.held_modes(to, tag)),
         };
         let queue = self.queue_mut(slot);
         queue.set_held(from, kept);
@@ -279,7 +281,7 @@ impl Store {
     }
 
     /// Names in the footprint all by which others can tell whose the transaction is.
-    fn record_handover(&mut self, session: SessionId, seat: SessionId, held: &[VersionId]) {
+    fn record_transfer(&mut self, session: SessionId, dummy: SessionId, held: &[VersionId]) {
         if !self.world.footprint.is_on() {
             return;
         }
@@ -287,12 +289,12 @@ impl Store {
             name::PREPARED,
             name::WAITS,
             name::xid(session),
-            name::xid(seat),
+            name::xid(dummy),
         ];
         for level in &self.xact(session).levels {
             for (tag, _) in &level.locks {
                 names.extend([name::lock(*tag), name::weak_lock(session, *tag)]);
-                names.push(name::weak_lock(seat, *tag));
+                names.push(name::weak_lock(dummy, *tag));
             }
             let xids = level.xids.iter();
             names.extend(xids.map(|xid| name::lock(Tag::Transaction(*xid))));

@@ -8,9 +8,9 @@ use smallvec::SmallVec;
 
 use crate::lock::{LockMode, Tag, WaitRecord};
 use crate::storage::object::{Key, name};
-use crate::storage::version::{Birth, Death, Hold};
+use crate::storage::version::{Creation, Deletion, Hold};
 use crate::{Object, RelId, Store, VersionId, Xid};
-use rowlock_engine::trace::Trace;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::world::{Digest, World};
 use rowlock_model::Row;
 
@@ -38,12 +38,12 @@ pub struct Level {
     pub locks: SmallVec<[(Tag, LockMode); 2]>,
     /// What it did to whole relations, if anything: hardly any transaction does, and each copies its
     /// levels.
-    relations: Option<Box<Relations>>,
+    relations: Option<Box<RelationChanges>>,
 }
 
 /// What a nesting level of a transaction did to whole relations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Relations {
+pub(crate) struct RelationChanges {
     /// Heaps and indexes that it created; they go when it is rolled back.
     pub created: Vec<RelId>,
     /// Heaps and indexes that it dropped; they go when the transaction commits.
@@ -59,18 +59,18 @@ pub(crate) struct Relations {
 
 impl Level {
     /// What it did to whole relations, to be added to.
-    pub(crate) fn relations_mut(&mut self) -> &mut Relations {
+    pub(crate) fn relations_mut(&mut self) -> &mut RelationChanges {
         self.relations.get_or_insert_default()
     }
 
     /// What it did to whole relations, if anything.
-    pub(crate) fn relations(&self) -> Option<&Relations> {
+    pub(crate) fn relations(&self) -> Option<&RelationChanges> {
         self.relations.as_deref()
     }
 }
 
 /// What levels did to whole relations, outermost first.
-fn relations_of(levels: &[Level]) -> impl DoubleEndedIterator<Item = &Relations> + Clone {
+fn relation_changes(levels: &[Level]) -> impl DoubleEndedIterator<Item = &RelationChanges> + Clone {
     levels.iter().filter_map(Level::relations)
 }
 
@@ -92,7 +92,7 @@ pub struct Xact {
     /// What the session waits for.
     pub wait: Option<WaitRecord>,
     /// Weak locks on relations that are in the server's common table; for views only.
-    pub common: Vec<(Tag, LockMode)>,
+    pub main_table_locks: Vec<(Tag, LockMode)>,
     /// The oldest transaction in progress when the first of the kept snapshots was taken; for views
     /// only.
     pub xmin: Option<Xid>,
@@ -107,7 +107,7 @@ impl Xact {
             snapshots: SmallVec::new(),
             session_locks: Vec::new(),
             wait: None,
-            common: Vec::new(),
+            main_table_locks: Vec::new(),
             xmin: None,
         }
     }
@@ -146,7 +146,7 @@ impl Xact {
         }
         if world.is_exact() {
             self.xmin.hash(digest);
-            digest.wide(lock_set(world, &self.common));
+            digest.wide(lock_set(world, &self.main_table_locks));
         }
         digest.word(self.snapshots.len() as u64);
         digest.wide(lock_set(world, &self.session_locks));
@@ -178,7 +178,7 @@ impl Store {
     pub fn xact(&self, session: SessionId) -> &Xact {
         match self.world.read(self.xact_slot(session)) {
             Object::Xact(xact) => xact,
-            other => other.is_not("a transaction"),
+            other => other.panic_wrong_kind("a transaction"),
         }
     }
 
@@ -186,7 +186,7 @@ impl Store {
         let slot = self.xact_slot(session);
         match self.world.write(slot) {
             Object::Xact(xact) => xact,
-            other => other.is_not("a transaction"),
+            other => other.panic_wrong_kind("a transaction"),
         }
     }
 
@@ -240,7 +240,7 @@ impl Store {
             let counters = self.world.counters_mut();
             counters.xid += 1;
             let xid = Xid(counters.xid);
-            self.number_handed_out();
+            self.record_id_change();
             let level = &mut self.xact_mut(session).levels[depth];
             level.xids.insert(0, xid);
             level.has_own_xid = true;
@@ -282,7 +282,7 @@ impl Store {
     }
 
     /// Notes that the innermost level does something to a version; gives who that is.
-    pub(crate) fn note_touched(&mut self, session: SessionId, version: VersionId) -> Owner {
+    pub(crate) fn record_touched(&mut self, session: SessionId, version: VersionId) -> Owner {
         let xact = self.xact_mut(session);
         let level = xact.depth();
         if let Some(innermost) = xact.levels.last_mut()
@@ -315,9 +315,11 @@ impl Store {
         let wrote_rows = held
             .iter()
             .any(|version| self.is_written_by(*version, session));
-        let changed_relations = relations_of(&self.xact(session).levels).next().is_some();
+        let changed_relations = relation_changes(&self.xact(session).levels)
+            .next()
+            .is_some();
         let wrote = wrote_rows
-            || relations_of(&self.xact(session).levels)
+            || relation_changes(&self.xact(session).levels)
                 .any(|r| !r.created.is_empty() || !r.dropped.is_empty());
         if wrote {
             let counters = self.world.counters_mut();
@@ -326,17 +328,19 @@ impl Store {
         }
         let csn = self.world.counters().csn;
         let number = wrote.then_some(csn);
-        self.world.trace.push(session, Trace::Committed(number));
+        self.world
+            .trace
+            .push(session, TraceEvent::Committed(number));
         self.ssi_end(session, Some(if wrote { csn } else { 0 }));
-        let had_snapshots = self.forget_snapshots(session);
+        let had_snapshots = self.release_snapshots(session);
         let xact = self.xact_mut(session);
         let levels = std::mem::take(&mut xact.levels);
         xact.command = 0;
-        self.settle_own(session, &held, &levels);
+        self.commit_held_versions(session, &held, &levels);
         if changed_relations {
             self.commit_relations(&levels);
         }
-        self.give_back(session, &levels);
+        self.release_level_locks(session, &levels);
         if had_snapshots {
             self.settle_commits();
         }
@@ -346,10 +350,10 @@ impl Store {
     /// What a transaction did to whole relations counts for everybody.
     #[cold]
     fn commit_relations(&mut self, levels: &[Level]) {
-        for (rel, (last, called)) in relations_of(levels).flat_map(|r| &r.sequences) {
+        for (rel, (last, called)) in relation_changes(levels).flat_map(|r| &r.sequences) {
             self.put_sequence(*rel, *last, *called);
         }
-        for rel in relations_of(levels).flat_map(|r| &r.dropped) {
+        for rel in relation_changes(levels).flat_map(|r| &r.dropped) {
             self.remove_relation(*rel);
         }
     }
@@ -363,9 +367,9 @@ impl Store {
             self.xact(session).is_open(),
             "{session:?} has no transaction"
         );
-        self.world.trace.push(session, Trace::RolledBack);
+        self.world.trace.push(session, TraceEvent::RolledBack);
         self.ssi_end(session, None);
-        let had_snapshots = self.forget_snapshots(session);
+        let had_snapshots = self.release_snapshots(session);
         self.roll_back_to(session, 0);
         self.xact_mut(session).command = 0;
         if had_snapshots {
@@ -396,7 +400,7 @@ impl Store {
         let level = |level| Owner { session, level };
         for version in self.held_versions(session, depth) {
             self.version_mut(version)
-                .hand_up(level(depth), level(depth - 1));
+                .transfer_to_parent(level(depth), level(depth - 1));
         }
         let xact = self.xact_mut(session);
         let Some(child) = xact.levels.pop() else {
@@ -436,16 +440,16 @@ impl Store {
         }
         let at = usize::from(depth);
         let levels: SmallVec<[Level; 1]> = self.xact_mut(session).levels.drain(at..).collect();
-        for (version, row) in relations_of(&levels).flat_map(|r| &r.rewritten).rev() {
+        for (version, row) in relation_changes(&levels).flat_map(|r| &r.rewritten).rev() {
             let (version, row) = (*version, row.clone());
             if self.world.is_present(version) {
                 self.set_row(version, row);
             }
         }
         for version in held {
-            let made = self.version(version).birth;
-            match made {
-                Birth::Running { owner, .. }
+            let created = self.version(version).creation;
+            match created {
+                Creation::InProgress { owner, .. }
                     if owner.session == session && owner.level >= depth =>
                 {
                     self.remove_version(version);
@@ -453,21 +457,21 @@ impl Store {
                 _ => self.drop_holds(version, session, depth),
             }
         }
-        let emptied = relations_of(&levels).flat_map(|r| &r.truncated);
+        let emptied = relation_changes(&levels).flat_map(|r| &r.truncated);
         let emptied = emptied.filter(|version| self.world.is_present(**version));
         let mut tables: Vec<RelId> = emptied.map(|v| self.version(*v).table).collect();
         tables.dedup();
         for table in tables {
-            self.refill(table);
+            self.recompute_fill(table);
         }
-        for rel in relations_of(&levels).flat_map(|r| r.created.iter().rev()) {
+        for rel in relation_changes(&levels).flat_map(|r| r.created.iter().rev()) {
             self.remove_relation(*rel);
         }
-        self.give_back(session, &levels);
+        self.release_level_locks(session, &levels);
     }
 
     /// Releases the locks of levels that are closed already, and wakes waiters.
-    fn give_back(&mut self, session: SessionId, levels: &[Level]) {
+    fn release_level_locks(&mut self, session: SessionId, levels: &[Level]) {
         for level in levels {
             for xid in &level.xids {
                 self.xid_ended(*xid);
@@ -476,17 +480,17 @@ impl Store {
         if !self.xact(session).is_open() {
             self.transaction_ended(session);
         }
-        if !self.xact(session).common.is_empty() {
-            let mut common = std::mem::take(&mut self.xact_mut(session).common);
-            common.retain(|(tag, mode)| self.holds(session, *tag, *mode));
-            self.xact_mut(session).common = common;
+        if !self.xact(session).main_table_locks.is_empty() {
+            let mut main_table_locks = std::mem::take(&mut self.xact_mut(session).main_table_locks);
+            main_table_locks.retain(|(tag, mode)| self.holds(session, *tag, *mode));
+            self.xact_mut(session).main_table_locks = main_table_locks;
         }
         let mut done: SmallVec<[Tag; 4]> = SmallVec::new();
         for level in levels {
             for (tag, _) in &level.locks {
                 if !done.contains(tag) {
                     done.push(*tag);
-                    self.released(session, *tag);
+                    self.on_lock_released(session, *tag);
                 }
             }
         }
@@ -521,16 +525,15 @@ impl Store {
     /// Whether the session's transaction has made, updated or deleted the version.
     fn is_written_by(&self, version: VersionId, session: SessionId) -> bool {
         let version = self.version(version);
-        let made =
-            matches!(version.birth, Birth::Running { owner, .. } if owner.session == session);
-        made || version
-            .holders
-            .iter()
-            .any(|holder| holder.owner.session == session && !matches!(holder.hold, Hold::Lock(_)))
+        let created = matches!(version.creation, Creation::InProgress { owner, .. } if owner.session == session);
+        created
+            || version.holders.iter().any(|holder| {
+                holder.owner.session == session && !matches!(holder.hold, Hold::Lock(_))
+            })
     }
 
     /// Turns what a committing transaction holds into commits.
-    fn settle_own(&mut self, session: SessionId, held: &[VersionId], levels: &[Level]) {
+    fn commit_held_versions(&mut self, session: SessionId, held: &[VersionId], levels: &[Level]) {
         if held.is_empty() {
             return;
         }
@@ -539,14 +542,14 @@ impl Store {
         let settled = self.horizon().unwrap_or(csn);
         let mut recent = Vec::new();
         for version in held {
-            let (made, ended) = self.commit_version(*version, session, csn);
+            let (created, ended) = self.commit_version(*version, session, csn);
             // A SERIALIZABLE reader comes to it, though it does not see it.
-            let never_seen = made && ended && !self.ssi_in_use();
-            if never_seen || relations_of(levels).any(|r| r.truncated.contains(version)) {
+            let never_seen = created && ended && !self.ssi_in_use();
+            if never_seen || relation_changes(levels).any(|r| r.truncated.contains(version)) {
                 self.remove_version(*version);
                 continue;
             }
-            if (made || ended) && settled < csn {
+            if (created || ended) && settled < csn {
                 recent.push(*version);
             }
             self.settle_version(*version, settled);
@@ -561,12 +564,12 @@ impl Store {
     /// it.
     fn commit_version(&mut self, id: VersionId, session: SessionId, csn: u64) -> (bool, bool) {
         let version = self.version_mut(id);
-        let mut made = false;
-        if let Birth::Running { owner, .. } = version.birth
+        let mut created = false;
+        if let Creation::InProgress { owner, .. } = version.creation
             && owner.session == session
         {
-            made = true;
-            version.birth = Birth::Committed(csn);
+            created = true;
+            version.creation = Creation::Committed(csn);
         }
         let mut ended = false;
         let is_mine = |holder: &crate::Holder| holder.owner.session == session;
@@ -579,7 +582,7 @@ impl Store {
             };
             let moved = matches!(holder.hold, Hold::Move(_));
             ended = true;
-            version.death = Some(Death {
+            version.deletion = Some(Deletion {
                 csn,
                 strength,
                 updated,
@@ -587,7 +590,7 @@ impl Store {
             });
         }
         version.holders.retain(|holder| !is_mine(holder));
-        (made, ended)
+        (created, ended)
     }
 
     /// After snapshots were let go: commits that every kept snapshot sees now are settled; versions
@@ -604,16 +607,18 @@ impl Store {
     fn settle_recent(&mut self) {
         let horizon = self.horizon();
         let recent = std::mem::take(&mut self.server_mut().recent);
-        let mut left = Vec::new();
+        let mut remaining = Vec::new();
         for (csn, versions) in recent {
-            let present = versions.into_iter().filter(|v| self.is_of(*v, csn));
+            let present = versions
+                .into_iter()
+                .filter(|v| self.belongs_to_commit(*v, csn));
             let present: Vec<VersionId> = present.collect();
             if horizon.is_some_and(|oldest| oldest < csn) {
                 for version in &present {
                     self.touch_version(*version);
                 }
                 if !present.is_empty() {
-                    left.push((csn, present));
+                    remaining.push((csn, present));
                 }
             } else {
                 for version in present {
@@ -621,28 +626,30 @@ impl Store {
                 }
             }
         }
-        self.server_mut().recent = left;
+        self.server_mut().recent = remaining;
         self.remove_unreachable();
         self.touch_waiters();
     }
 
     /// Whether the slot still has a version made or ended by this commit.
-    fn is_of(&self, id: VersionId, csn: u64) -> bool {
+    fn belongs_to_commit(&self, id: VersionId, csn: u64) -> bool {
         self.world.is_present(id)
             && matches!(self.world.read(id), Object::Version(version)
-                if version.birth == Birth::Committed(csn)
-                    || version.death.is_some_and(|death| death.csn == csn))
+                if version.creation == Creation::Committed(csn)
+                    || version.deletion.is_some_and(|deletion| deletion.csn == csn))
     }
 
     /// Every kept snapshot sees the commits up to `settled`: what they made is settled, what they
     /// ended goes, unless somebody still holds a lock on it.
     fn settle_version(&mut self, id: VersionId, settled: u64) {
         let version = self.version(id);
-        let is_dead = version.death.is_some_and(|death| death.csn <= settled);
+        let is_dead = version
+            .deletion
+            .is_some_and(|deletion| deletion.csn <= settled);
         if is_dead && version.holders.is_empty() {
             self.remove_version(id);
-        } else if matches!(version.birth, Birth::Committed(csn) if csn <= settled) {
-            self.version_mut(id).birth = Birth::Settled;
+        } else if matches!(version.creation, Creation::Committed(csn) if csn <= settled) {
+            self.version_mut(id).creation = Creation::Settled;
         }
     }
 
@@ -671,17 +678,17 @@ impl Store {
         let Object::Version(version) = self.world.read(id) else {
             return false;
         };
-        let (Some(death), []) = (version.death, &version.holders[..]) else {
+        let (Some(deletion), []) = (version.deletion, &version.holders[..]) else {
             return false;
         };
-        let born = match version.birth {
-            Birth::Settled => 0,
-            Birth::Committed(csn) => csn,
-            Birth::Running { .. } => return false,
+        let created_at = match version.creation {
+            Creation::Settled => 0,
+            Creation::Committed(csn) => csn,
+            Creation::InProgress { .. } => return false,
         };
         self.sessions().all(|session| {
             let xact = self.xact(session);
-            let sees = |csn: &u64| born <= *csn && *csn < death.csn;
+            let sees = |csn: &u64| created_at <= *csn && *csn < deletion.csn;
             !xact.snapshots.iter().any(sees)
                 && xact
                     .wait
@@ -704,9 +711,9 @@ impl Store {
         if updated {
             version.next = None;
         }
-        if let Some(death) = version.death
+        if let Some(deletion) = version.deletion
             && version.holders.is_empty()
-            && horizon.is_none_or(|oldest| death.csn <= oldest)
+            && horizon.is_none_or(|oldest| deletion.csn <= oldest)
         {
             self.remove_version(id);
         }
@@ -764,7 +771,7 @@ impl Store {
     pub(crate) fn touch_waiters(&mut self) {
         for session in (0..self.session_count()).map(SessionId) {
             let wait = self.xact(session).wait;
-            if wait.is_none() && self.session(session).flight.is_none() {
+            if wait.is_none() && self.session(session).pending.is_none() {
                 continue;
             }
             // Row queues are held only by those who wait for the row's holders.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Notice, Reply};
+use rowlock_model::{DbError, Notice, QueryResult};
 
-use crate::session::statement::{Attempt, Halt};
+use crate::session::statement::{Attempt, Interrupt};
 use crate::storage::catalog::Edit;
 use crate::{LockMode, LockScope, Postgres, Stop, Tag, WaitPolicy, errors};
 use rowlock_sql_postgres::parse::control::RelationName;
@@ -23,11 +23,11 @@ impl Postgres {
         if_exists: bool,
         on: bool,
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
-        self.refuse_restricted(session, "ALTER INDEX")?;
+    ) -> Result<QueryResult, Interrupt> {
+        self.reject_if_not_superuser(session, "ALTER INDEX")?;
         self.begin_utility(session, "ALTER INDEX", attempt)?;
-        let reply = Reply::tag("ALTER INDEX");
-        let Some((table, _)) = self.index_named(session, name)? else {
+        let reply = QueryResult::tag("ALTER INDEX");
+        let Some((table, _)) = self.find_index(session, name)? else {
             if !if_exists {
                 return Err(errors::undefined_table(&name.name).into());
             }
@@ -36,13 +36,13 @@ impl Postgres {
                 severity: "NOTICE".into(),
                 message: message.into(),
             };
-            return Ok(Reply {
+            return Ok(QueryResult {
                 notices: [notice].into(),
                 ..reply
             });
         };
         let granted = self.store.lock(
-            &mut attempt.run,
+            &mut attempt.journal,
             Tag::Relation(table.id),
             LockMode::AccessExclusive,
             LockScope::Transaction,
@@ -50,11 +50,13 @@ impl Postgres {
         );
         match granted {
             Ok(_) => {}
-            Err(Stop::Wait) => return Err(Halt::Wait(crate::session::state::Waiting::Lock)),
+            Err(Stop::Wait) => {
+                return Err(Interrupt::Wait(crate::session::state::WaitReason::Lock));
+            }
             Err(Stop::Error(error)) => return Err((*error).into()),
         }
         // As it is now that others are kept out.
-        let Some((table, at)) = self.index_named(session, name)? else {
+        let Some((table, at)) = self.find_index(session, name)? else {
             return Err(errors::undefined_table(&name.name).into());
         };
         let mut table = Table::clone(&table);
@@ -72,7 +74,7 @@ impl Postgres {
     }
 
     /// An index, by its table and its place among the table's indexes.
-    fn index_named(
+    fn find_index(
         &mut self,
         session: SessionId,
         name: &RelationName,

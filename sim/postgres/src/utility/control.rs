@@ -17,21 +17,21 @@ use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Column, DbError, Notice, Reply, Value};
+use rowlock_model::{Column, DbError, Notice, QueryResult, Value};
 
-use crate::session::notify::Action;
-use crate::session::state::{Block, Modes, PreparedText, Savepoint};
-use crate::session::statement::{Attempt, Halt, Parsed};
+use crate::session::notify::ListenAction;
+use crate::session::state::{BlockState, PreparedText, Savepoint, TransactionModes};
+use crate::session::statement::{Attempt, Interrupt, Parsed};
 use crate::{LockMode, LockScope, Postgres, Stop, Tag, WaitPolicy, errors};
 use rowlock_sql_postgres::parse::control::{
-    Constraints, Control, Modes as Asked, RelationName, Setting, TableLockMode,
+    Constraints, Control, RelationName, Setting, TableLockMode, TransactionModes as Asked,
 };
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
 use rowlock_sql_postgres::plan::descendants;
 use rowlock_sql_postgres::plan::qualified;
 
 /// A setting that belongs to the transaction, as `SHOW` prints it.
-pub(crate) fn transaction_setting(modes: Modes, name: &str) -> Option<Arc<str>> {
+pub(crate) fn transaction_setting(modes: TransactionModes, name: &str) -> Option<Arc<str>> {
     let on_off = |b: bool| if b { "on" } else { "off" };
     let value = match name.to_ascii_lowercase().as_str() {
         "transaction_isolation" => modes.isolation.name(),
@@ -43,7 +43,7 @@ pub(crate) fn transaction_setting(modes: Modes, name: &str) -> Option<Arc<str>> 
 }
 
 /// Whether a statement is accepted in a failed transaction.
-pub(crate) fn ends_failed(control: &Control) -> bool {
+pub(crate) fn is_allowed_in_failed_transaction(control: &Control) -> bool {
     matches!(
         control,
         Control::Commit { .. }
@@ -84,13 +84,13 @@ pub(crate) fn lock_mode(mode: TableLockMode) -> LockMode {
     }
 }
 
-fn warn(reply: Reply, message: &str) -> Reply {
+fn warn(reply: QueryResult, message: &str) -> QueryResult {
     let mut notices = reply.notices.to_vec();
     notices.push(Notice {
         severity: "WARNING".into(),
         message: message.into(),
     });
-    Reply {
+    QueryResult {
         notices: notices.into(),
         ..reply
     }
@@ -101,8 +101,8 @@ static BEGIN: LazyLock<Arc<str>> = LazyLock::new(|| "BEGIN".into());
 static COMMIT: LazyLock<Arc<str>> = LazyLock::new(|| "COMMIT".into());
 
 #[inline]
-fn tagged(tag: &Arc<str>) -> Reply {
-    Reply {
+fn tagged(tag: &Arc<str>) -> QueryResult {
+    QueryResult {
         columns: Arc::default(),
         rows: Arc::default(),
         affected: 0,
@@ -121,20 +121,20 @@ impl Postgres {
         control: &Control,
         parsed: &Parsed,
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         let block = self.store.session(session).block;
         match control {
             Control::Begin { modes, start } => {
                 let reply = match start {
-                    true => Reply::tag("START TRANSACTION"),
+                    true => QueryResult::tag("START TRANSACTION"),
                     false => tagged(&BEGIN),
                 };
-                let running = block == Block::Open;
+                let running = block == BlockState::Open;
                 self.open_transaction(session, attempt);
                 if !running {
                     // `now()` of all its statements.
                     self.store.now_micros();
-                    self.store.session_mut(session).block = Block::Open;
+                    self.store.session_mut(session).block = BlockState::Open;
                 }
                 self.set_modes(session, *modes)?;
                 Ok(if running {
@@ -146,17 +146,17 @@ impl Postgres {
             Control::Commit { chain } => self.commit_block(session, *chain, attempt),
             Control::Rollback { chain } => self.rollback_block(session, *chain, attempt),
             Control::Savepoint(name) => {
-                if block != Block::Open {
+                if block != BlockState::Open {
                     return Err(errors::only_in_transaction_block("SAVEPOINT").into());
                 }
                 self.push_savepoint(session, name);
-                Ok(Reply::tag("SAVEPOINT"))
+                Ok(QueryResult::tag("SAVEPOINT"))
             }
             Control::Release(name) => self.release(session, name),
             Control::RollbackTo(name) => self.rollback_to(session, name),
             Control::SetTransaction(modes) => {
-                let reply = Reply::tag("SET");
-                if block == Block::Idle {
+                let reply = QueryResult::tag("SET");
+                if block == BlockState::Idle {
                     return Ok(warn(
                         reply,
                         "SET TRANSACTION can only be used in transaction blocks",
@@ -179,7 +179,7 @@ impl Postgres {
                 if let Some(deferrable) = modes.deferrable {
                     settings.set("default_transaction_deferrable", on_off(deferrable), false)?;
                 }
-                Ok(Reply::tag("SET"))
+                Ok(QueryResult::tag("SET"))
             }
             Control::Set { local, name, value } => self.set(session, *local, name, value, attempt),
             Control::Reset(name) => {
@@ -189,7 +189,7 @@ impl Postgres {
                     Some(name) => settings.reset(name, false)?,
                     None => settings.reset_all(),
                 }
-                Ok(Reply::tag("RESET"))
+                Ok(QueryResult::tag("RESET"))
             }
             Control::Show(name) => self.show(session, name.as_deref(), parsed),
             Control::SetConstraints {
@@ -211,7 +211,7 @@ impl Postgres {
             Control::Fetch {
                 name,
                 direction,
-                moves,
+                is_move: moves,
             } => self.fetch(session, name, *direction, *moves),
             Control::Close(name) => self.close(session, name.as_deref()),
             Control::Maintain {
@@ -220,18 +220,21 @@ impl Postgres {
                 tables,
             } => {
                 let tag = if *vacuum { "VACUUM" } else { "ANALYZE" };
-                if *vacuum && block != Block::Idle {
+                if *vacuum && block != BlockState::Idle {
                     return Err(errors::not_in_transaction_block("VACUUM").into());
                 }
-                self.refuse_restricted(session, tag)?;
+                self.reject_if_not_superuser(session, tag)?;
                 let schema = self.schema(session);
                 for name in tables {
-                    let id = self.named_table(session, name)?;
-                    let family = schema.tables.get(&id).is_some_and(|t| {
+                    let id = self.resolve_table(session, name)?;
+                    let has_inheritance = schema.tables.get(&id).is_some_and(|t| {
                         !t.parents.is_empty() || !schema.children(t.id).is_empty()
                     });
-                    if family {
-                        return Err(refuse(&format!("{tag} of tables that inherit"), parsed));
+                    if has_inheritance {
+                        return Err(unsupported_statement(
+                            &format!("{tag} of tables that inherit"),
+                            parsed,
+                        ));
                     }
                 }
                 let mode = match full {
@@ -240,7 +243,7 @@ impl Postgres {
                 };
                 self.open_transaction(session, attempt);
                 self.lock_tables(session, tables, mode, WaitPolicy::Block, attempt)?;
-                Ok(Reply::tag(tag))
+                Ok(QueryResult::tag(tag))
             }
             Control::Prepare {
                 name,
@@ -248,7 +251,7 @@ impl Postgres {
                 statement,
                 ..
             } => {
-                self.analyse(session, statement, types, attempt)?;
+                self.analyze(session, statement, types, attempt)?;
                 self.prepare_named(session, name, types, statement)
             }
             Control::Deallocate(name) => self.deallocate(session, name.as_deref()),
@@ -270,7 +273,7 @@ impl Postgres {
                 self.drop_roles(session, names, *if_exists, attempt)
             }
             Control::Grant {
-                grants,
+                is_grant: grants,
                 privileges,
                 tables,
                 roles,
@@ -282,23 +285,23 @@ impl Postgres {
             Control::RollbackPrepared(identifier) => self.finish_prepared(block, identifier, false),
             Control::Listen(channel) => {
                 self.open_transaction(session, attempt);
-                let action = Action::Listen(Arc::clone(channel));
-                self.store.ask_to_listen(session, action);
-                Ok(Reply::tag("LISTEN"))
+                let action = ListenAction::Listen(Arc::clone(channel));
+                self.store.queue_listen_action(session, action);
+                Ok(QueryResult::tag("LISTEN"))
             }
             Control::Unlisten(channel) => {
                 self.open_transaction(session, attempt);
                 let action = channel
                     .clone()
-                    .map_or(Action::UnlistenAll, Action::Unlisten);
-                self.store.ask_to_listen(session, action);
-                Ok(Reply::tag("UNLISTEN"))
+                    .map_or(ListenAction::UnlistenAll, ListenAction::Unlisten);
+                self.store.queue_listen_action(session, action);
+                Ok(QueryResult::tag("UNLISTEN"))
             }
             Control::Notify { channel, payload } => {
                 errors::check_notification(channel, payload)?;
                 self.open_transaction(session, attempt);
                 self.store.notify(session, channel, payload);
-                Ok(Reply::tag("NOTIFY"))
+                Ok(QueryResult::tag("NOTIFY"))
             }
         }
     }
@@ -308,30 +311,30 @@ impl Postgres {
         session: SessionId,
         chain: bool,
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         let (block, modes) = self.block_and_modes(session);
         match block {
-            Block::Idle | Block::Implicit if chain => {
+            BlockState::Idle | BlockState::Implicit if chain => {
                 Err(errors::only_in_transaction_block("COMMIT AND CHAIN").into())
             }
-            Block::Idle => Ok(warn(Reply::tag("COMMIT"), NO_TRANSACTION)),
-            Block::Implicit | Block::Open => {
+            BlockState::Idle => Ok(warn(QueryResult::tag("COMMIT"), NO_TRANSACTION)),
+            BlockState::Implicit | BlockState::Open => {
                 // The first statement of a message may find nothing to commit.
                 if self.store.xact(session).is_open() {
                     self.commit(session, attempt)?;
                 }
                 self.chain(session, chain.then_some(modes), attempt);
                 let reply = tagged(&COMMIT);
-                Ok(if block == Block::Implicit {
+                Ok(if block == BlockState::Implicit {
                     warn(reply, NO_TRANSACTION)
                 } else {
                     reply
                 })
             }
-            Block::Failed => {
+            BlockState::Failed => {
                 self.store.abort_block(session);
                 self.chain(session, chain.then_some(modes), attempt);
-                Ok(Reply::tag("ROLLBACK"))
+                Ok(QueryResult::tag("ROLLBACK"))
             }
         }
     }
@@ -341,19 +344,19 @@ impl Postgres {
         session: SessionId,
         chain: bool,
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         let (block, modes) = self.block_and_modes(session);
-        let reply = Reply::tag("ROLLBACK");
+        let reply = QueryResult::tag("ROLLBACK");
         match block {
-            Block::Idle | Block::Implicit if chain => {
+            BlockState::Idle | BlockState::Implicit if chain => {
                 Err(errors::only_in_transaction_block("ROLLBACK AND CHAIN").into())
             }
-            Block::Idle => Ok(warn(reply, NO_TRANSACTION)),
-            Block::Implicit => {
+            BlockState::Idle => Ok(warn(reply, NO_TRANSACTION)),
+            BlockState::Implicit => {
                 self.store.abort_block(session);
                 Ok(warn(reply, NO_TRANSACTION))
             }
-            Block::Open | Block::Failed => {
+            BlockState::Open | BlockState::Failed => {
                 self.store.abort_block(session);
                 self.chain(session, chain.then_some(modes), attempt);
                 Ok(reply)
@@ -366,20 +369,20 @@ impl Postgres {
         session: SessionId,
         identifier: &Arc<str>,
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         let block = self.store.session(session).block;
         match block {
-            Block::Idle => Ok(warn(Reply::tag("ROLLBACK"), NO_TRANSACTION)),
-            Block::Failed => {
+            BlockState::Idle => Ok(warn(QueryResult::tag("ROLLBACK"), NO_TRANSACTION)),
+            BlockState::Failed => {
                 self.store.abort_block(session);
-                Ok(Reply::tag("ROLLBACK"))
+                Ok(QueryResult::tag("ROLLBACK"))
             }
-            Block::Implicit | Block::Open => {
+            BlockState::Implicit | BlockState::Open => {
                 self.open_transaction(session, attempt);
                 self.prepare(session, identifier, attempt)?;
-                let reply = Reply::tag("PREPARE TRANSACTION");
+                let reply = QueryResult::tag("PREPARE TRANSACTION");
                 Ok(match block {
-                    Block::Implicit => warn(reply, NO_TRANSACTION),
+                    BlockState::Implicit => warn(reply, NO_TRANSACTION),
                     _ => reply,
                 })
             }
@@ -389,23 +392,23 @@ impl Postgres {
     /// `COMMIT PREPARED`, `ROLLBACK PREPARED`.
     fn finish_prepared(
         &mut self,
-        block: Block,
+        block: BlockState,
         identifier: &str,
         commits: bool,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         let tag = match commits {
             true => "COMMIT PREPARED",
             false => "ROLLBACK PREPARED",
         };
-        if block != Block::Idle {
+        if block != BlockState::Idle {
             return Err(errors::not_in_transaction_block(tag).into());
         }
         self.store.finish_prepared(identifier, commits)?;
-        Ok(Reply::tag(tag))
+        Ok(QueryResult::tag(tag))
     }
 
     #[inline]
-    fn block_and_modes(&self, session: SessionId) -> (Block, Modes) {
+    fn block_and_modes(&self, session: SessionId) -> (BlockState, TransactionModes) {
         let state = self.store.session(session);
         let modes = state
             .transaction
@@ -415,11 +418,16 @@ impl Postgres {
 
     /// `AND CHAIN`: a new transaction like the old one.
     #[inline]
-    fn chain(&mut self, session: SessionId, modes: Option<Modes>, attempt: &mut Attempt) {
+    fn chain(
+        &mut self,
+        session: SessionId,
+        modes: Option<TransactionModes>,
+        attempt: &mut Attempt,
+    ) {
         let Some(modes) = modes else { return };
         self.open_transaction(session, attempt);
         let state = self.store.session_mut(session);
-        state.block = Block::Open;
+        state.block = BlockState::Open;
         if let Some(transaction) = &mut state.transaction {
             transaction.modes = modes;
         }
@@ -444,8 +452,8 @@ impl Postgres {
             .ok_or_else(|| errors::no_savepoint(name))
     }
 
-    fn release(&mut self, session: SessionId, name: &str) -> Result<Reply, Halt> {
-        if self.store.session(session).block != Block::Open {
+    fn release(&mut self, session: SessionId, name: &str) -> Result<QueryResult, Interrupt> {
+        if self.store.session(session).block != BlockState::Open {
             return Err(errors::only_in_transaction_block("RELEASE SAVEPOINT").into());
         }
         let at = self.savepoint(session, name)?;
@@ -460,12 +468,12 @@ impl Postgres {
                 deferred.level = deferred.level.min(level - 1);
             }
         }
-        Ok(Reply::tag("RELEASE"))
+        Ok(QueryResult::tag("RELEASE"))
     }
 
-    fn rollback_to(&mut self, session: SessionId, name: &str) -> Result<Reply, Halt> {
+    fn rollback_to(&mut self, session: SessionId, name: &str) -> Result<QueryResult, Interrupt> {
         let block = self.store.session(session).block;
-        if !matches!(block, Block::Open | Block::Failed) {
+        if !matches!(block, BlockState::Open | BlockState::Failed) {
             return Err(errors::only_in_transaction_block("ROLLBACK TO SAVEPOINT").into());
         }
         let at = self.savepoint(session, name)?;
@@ -475,17 +483,17 @@ impl Postgres {
         }
         let state = self.store.session_mut(session);
         state.savepoints.truncate(at);
-        state.block = Block::Open;
+        state.block = BlockState::Open;
         if let Some(transaction) = &mut state.transaction {
             transaction.modes.read_only = savepoint.read_only;
         }
         self.push_savepoint(session, &savepoint.name);
-        Ok(Reply::tag("ROLLBACK"))
+        Ok(QueryResult::tag("ROLLBACK"))
     }
 
     /// Applies the characteristics that a statement names to the open transaction.
-    fn set_modes(&mut self, session: SessionId, asked: Asked) -> Result<(), DbError> {
-        if asked == Asked::default() {
+    fn set_modes(&mut self, session: SessionId, requested: Asked) -> Result<(), DbError> {
+        if requested == Asked::default() {
             return Ok(());
         }
         let state = self.store.session_mut(session);
@@ -493,7 +501,7 @@ impl Postgres {
         let Some(transaction) = &mut state.transaction else {
             return Ok(());
         };
-        if let Some(isolation) = asked.isolation
+        if let Some(isolation) = requested.isolation
             && isolation != transaction.modes.isolation
         {
             if transaction.queried {
@@ -504,7 +512,7 @@ impl Postgres {
             }
             transaction.modes.isolation = isolation;
         }
-        if let Some(read_only) = asked.read_only {
+        if let Some(read_only) = requested.read_only {
             if !read_only && transaction.modes.read_only {
                 if in_savepoint {
                     return Err(errors::read_write_inside_read_only());
@@ -515,7 +523,7 @@ impl Postgres {
             }
             transaction.modes.read_only = read_only;
         }
-        if let Some(deferrable) = asked.deferrable {
+        if let Some(deferrable) = requested.deferrable {
             if in_savepoint {
                 return Err(errors::deferrable_in_subtransaction());
             }
@@ -534,9 +542,9 @@ impl Postgres {
         name: &str,
         value: &Setting,
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
-        let reply = Reply::tag("SET");
-        let idle = self.store.session(session).block == Block::Idle;
+    ) -> Result<QueryResult, Interrupt> {
+        let reply = QueryResult::tag("SET");
+        let idle = self.store.session(session).block == BlockState::Idle;
         self.open_transaction(session, attempt);
         if let Some(modes) = transaction_modes(name, value)? {
             // Outside a block it concerns the transaction that this statement is, and no other.
@@ -561,7 +569,7 @@ impl Postgres {
             Setting::Values(values) => {
                 let value = match &values[..] {
                     names if name == "search_path" => {
-                        let names = names.iter().map(|name| qualified::identifier(name));
+                        let names = names.iter().map(|name| qualified::quote_identifier(name));
                         names.collect::<Vec<String>>().join(", ").into()
                     }
                     [value] => Arc::clone(value),
@@ -589,9 +597,9 @@ impl Postgres {
         session: SessionId,
         name: Option<&str>,
         parsed: &Parsed,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         let Some(name) = name else {
-            return Err(refuse("SHOW ALL", parsed));
+            return Err(unsupported_statement("SHOW ALL", parsed));
         };
         let (_, modes) = self.block_and_modes(session);
         let value = match transaction_setting(modes, name) {
@@ -604,14 +612,14 @@ impl Postgres {
             "intervalstyle" => "IntervalStyle",
             other => other,
         };
-        Ok(Reply {
+        Ok(QueryResult {
             columns: [Column {
                 name: name.into(),
                 type_name: "text".into(),
             }]
             .into(),
             rows: [[Value::Text(value)].into()].into(),
-            ..Reply::tag("SHOW")
+            ..QueryResult::tag("SHOW")
         })
     }
 
@@ -621,8 +629,8 @@ impl Postgres {
         constraints: &Constraints,
         deferred: bool,
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
-        let reply = Reply::tag("SET CONSTRAINTS");
+    ) -> Result<QueryResult, Interrupt> {
+        let reply = QueryResult::tag("SET CONSTRAINTS");
         self.open_transaction(session, attempt);
         let schema = self.schema(session);
         let names: Vec<Arc<str>> = match constraints {
@@ -653,7 +661,7 @@ impl Postgres {
         };
         if matches!(
             self.store.session(session).block,
-            Block::Idle | Block::Implicit
+            BlockState::Idle | BlockState::Implicit
         ) {
             return Ok(warn(
                 reply,
@@ -676,7 +684,7 @@ impl Postgres {
     }
 
     /// A table that a control statement names.
-    pub(crate) fn named_table(
+    pub(crate) fn resolve_table(
         &mut self,
         session: SessionId,
         name: &RelationName,
@@ -708,7 +716,7 @@ impl Postgres {
         session: SessionId,
         tag: &str,
         attempt: &mut Attempt,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), Interrupt> {
         self.open_transaction(session, attempt);
         let (_, modes) = self.block_and_modes(session);
         if modes.read_only {
@@ -725,11 +733,11 @@ impl Postgres {
         mode: TableLockMode,
         nowait: bool,
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
-        if self.store.session(session).block == Block::Idle {
+    ) -> Result<QueryResult, Interrupt> {
+        if self.store.session(session).block == BlockState::Idle {
             return Err(errors::only_in_transaction_block("LOCK TABLE").into());
         }
-        self.refuse_restricted(session, "LOCK TABLE")?;
+        self.reject_if_not_superuser(session, "LOCK TABLE")?;
         self.open_transaction(session, attempt);
         let policy = if nowait {
             WaitPolicy::Error
@@ -737,7 +745,7 @@ impl Postgres {
             WaitPolicy::Block
         };
         self.lock_tables(session, tables, mode, policy, attempt)?;
-        Ok(Reply::tag("LOCK TABLE"))
+        Ok(QueryResult::tag("LOCK TABLE"))
     }
 
     fn lock_tables(
@@ -747,10 +755,10 @@ impl Postgres {
         mode: TableLockMode,
         policy: WaitPolicy,
         attempt: &mut Attempt,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), Interrupt> {
         let schema = self.schema(session);
         for name in tables {
-            let table = self.named_table(session, name)?;
+            let table = self.resolve_table(session, name)?;
             // A table is locked with its descendants.
             let all = match schema.tables.get(&table) {
                 Some(table) => descendants(&*schema, table),
@@ -760,7 +768,7 @@ impl Postgres {
             let others = all.iter().skip(1).map(|t| (t.id, Arc::clone(&t.name)));
             for (table, shown) in std::iter::once(own).chain(others) {
                 let granted = self.store.lock(
-                    &mut attempt.run,
+                    &mut attempt.journal,
                     Tag::Relation(table),
                     lock_mode(mode),
                     LockScope::Transaction,
@@ -770,7 +778,7 @@ impl Postgres {
                     Ok(true) => {}
                     Ok(false) => return Err(errors::table_lock_not_available(&shown).into()),
                     Err(Stop::Wait) => {
-                        return Err(Halt::Wait(crate::session::state::Waiting::Lock));
+                        return Err(Interrupt::Wait(crate::session::state::WaitReason::Lock));
                     }
                     Err(Stop::Error(error)) => return Err((*error).into()),
                 }
@@ -779,10 +787,10 @@ impl Postgres {
         Ok(())
     }
 
-    fn discard(&mut self, session: SessionId, what: &str) -> Result<Reply, Halt> {
+    fn discard(&mut self, session: SessionId, what: &str) -> Result<QueryResult, Interrupt> {
         let tag = format!("DISCARD {what}");
         if what == "ALL" {
-            if self.store.session(session).block != Block::Idle {
+            if self.store.session(session).block != BlockState::Idle {
                 return Err(errors::not_in_transaction_block("DISCARD ALL").into());
             }
             self.store.unlock_all(session);
@@ -797,13 +805,13 @@ impl Postgres {
         let state = self.store.session_mut(session);
         if what == "ALL" {
             state.settings.reset_all();
-            state.keep_cursors(|_| false);
+            state.retain_cursors(|_| false);
             state.prepared = Rc::default();
         }
         if matches!(what, "ALL" | "SEQUENCES") {
-            state.drawn = Rc::default();
+            state.generated = Rc::default();
         }
-        Ok(Reply::tag(&tag))
+        Ok(QueryResult::tag(&tag))
     }
 
     fn prepare_named(
@@ -812,7 +820,7 @@ impl Postgres {
         name: &Arc<str>,
         types: &[Arc<str>],
         statement: &Arc<str>,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         let state = self.store.session_mut(session);
         let prepared = Rc::make_mut(&mut state.prepared);
         if prepared.contains_key(name) {
@@ -829,23 +837,27 @@ impl Postgres {
                 types: types.to_vec(),
             },
         );
-        Ok(Reply::tag("PREPARE"))
+        Ok(QueryResult::tag("PREPARE"))
     }
 
-    fn deallocate(&mut self, session: SessionId, name: Option<&str>) -> Result<Reply, Halt> {
+    fn deallocate(
+        &mut self,
+        session: SessionId,
+        name: Option<&str>,
+    ) -> Result<QueryResult, Interrupt> {
         let state = self.store.session_mut(session);
         let Some(name) = name else {
             state.prepared = Rc::default();
-            return Ok(Reply::tag("DEALLOCATE ALL"));
+            return Ok(QueryResult::tag("DEALLOCATE ALL"));
         };
         if Rc::make_mut(&mut state.prepared).remove(name).is_none() {
             return Err(errors::undefined_prepared(name).into());
         }
-        Ok(Reply::tag("DEALLOCATE"))
+        Ok(QueryResult::tag("DEALLOCATE"))
     }
 }
 
-pub(crate) fn refuse(what: &str, parsed: &Parsed) -> Halt {
+pub(crate) fn unsupported_statement(what: &str, parsed: &Parsed) -> Interrupt {
     DbError::unsupported(what, Some(parsed.statement.offset)).into()
 }
 
@@ -863,17 +875,17 @@ fn transaction_modes(name: &str, value: &Setting) -> Result<Option<Asked>, DbErr
             format!("parameter \"{name}\" requires a Boolean value"),
         )),
     };
-    let mut asked = Asked::default();
+    let mut requested = Asked::default();
     match name {
         "transaction_isolation" => {
             let level = text
                 .parse()
                 .map_err(|_| errors::invalid_setting(name, &text))?;
-            asked.isolation = Some(level);
+            requested.isolation = Some(level);
         }
-        "transaction_read_only" => asked.read_only = Some(on()?),
-        "transaction_deferrable" => asked.deferrable = Some(on()?),
+        "transaction_read_only" => requested.read_only = Some(on()?),
+        "transaction_deferrable" => requested.deferrable = Some(on()?),
         _ => return Ok(None),
     }
-    Ok(Some(asked))
+    Ok(Some(requested))
 }

@@ -4,10 +4,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Column, DbError, Reply, Row};
+use rowlock_model::{Column, DbError, QueryResult, Row};
 
-use crate::session::state::Block;
-use crate::session::statement::{Attempt, Halt, Parsed};
+use crate::session::state::BlockState;
+use crate::session::statement::{Attempt, Interrupt, Parsed};
 use crate::{Postgres, RelId, errors};
 use rowlock_sql_postgres::parse::StatementKind;
 use rowlock_sql_postgres::parse::control::Direction;
@@ -22,23 +22,23 @@ pub(crate) struct Cursor {
     /// What its query reads.
     tables: Vec<RelId>,
     /// Where it stands: on the row of this number, counted from 1; or before the first, or after the last.
-    at: usize,
+    position: usize,
     /// Whether it may go back; `None`: that depends on the plan.
     scroll: Option<bool>,
     /// `WITH HOLD`.
     pub(crate) hold: bool,
     /// The transaction that declared it has committed.
-    pub(crate) lasts: bool,
+    pub(crate) committed: bool,
     /// The nesting level at which it was declared.
     pub(crate) level: u8,
 }
 
-fn undefined(name: &str) -> DbError {
+fn undefined_cursor(name: &str) -> DbError {
     DbError::postgres("34000", format!("cursor \"{name}\" does not exist"))
 }
 
 /// Whether the server can read the rows of a query backwards: those of one table, sorted or not.
-fn goes_back(query: &Query) -> bool {
+fn supports_backward_scan(query: &Query) -> bool {
     match &query.body {
         Body::Select(select) => {
             matches!(select.source.from, None | Some(From::Entry(_))) && select.grouping.is_none()
@@ -59,8 +59,8 @@ impl Postgres {
         query: &str,
         parsed: &Parsed,
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
-        if !hold && self.store.session(session).block == Block::Idle {
+    ) -> Result<QueryResult, Interrupt> {
+        if !hold && self.store.session(session).block == BlockState::Idle {
             return Err(errors::only_in_transaction_block("DECLARE CURSOR").into());
         }
         if self.store.session(session).cursors.contains_key(name) {
@@ -72,24 +72,27 @@ impl Postgres {
             [statement] if matches!(statement.statement.kind, StatementKind::Data(_)) => {
                 Rc::clone(statement)
             }
-            _ => return Err(super::control::refuse("this cursor", parsed)),
+            _ => return Err(super::control::unsupported_statement("this cursor", parsed)),
         };
         let (schema, stamp) = self.store.schema_of(session);
         let Ok(planned) = statement.planned(&[], &schema, stamp) else {
             // It waits or fails as its query does.
-            return self.data(session, &statement, &[], attempt);
+            return self.run_data_statement(session, &statement, &[], attempt);
         };
         let PlanKind::Query(plan) = &planned.plan.kind else {
-            return Err(super::control::refuse(
+            return Err(super::control::unsupported_statement(
                 "a cursor for this statement",
                 parsed,
             ));
         };
         if !plan.locks.is_empty() {
-            return Err(super::control::refuse("a cursor that locks rows", parsed));
+            return Err(super::control::unsupported_statement(
+                "a cursor that locks rows",
+                parsed,
+            ));
         }
-        let scroll = scroll.or_else(|| goes_back(plan).then_some(true));
-        let reply = self.data(session, &statement, &[], attempt)?;
+        let scroll = scroll.or_else(|| supports_backward_scan(plan).then_some(true));
+        let reply = self.run_data_statement(session, &statement, &[], attempt)?;
         let level = (self.store.xact(session).levels.len() - 1) as u8;
         let cursor = Cursor {
             columns: reply.columns,
@@ -100,15 +103,15 @@ impl Postgres {
                 .iter()
                 .map(|lock| lock.table.id)
                 .collect(),
-            at: 0,
+            position: 0,
             scroll,
             hold,
-            lasts: false,
+            committed: false,
             level,
         };
         let cursors = &mut self.store.session_mut(session).cursors;
         Rc::make_mut(cursors).insert(Arc::clone(name), cursor);
-        Ok(Reply::tag("DECLARE CURSOR"))
+        Ok(QueryResult::tag("DECLARE CURSOR"))
     }
 
     /// `FETCH`, `MOVE`.
@@ -118,16 +121,16 @@ impl Postgres {
         name: &str,
         direction: Direction,
         moves: bool,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         let cursors = &mut self.store.session_mut(session).cursors;
         let Some(cursor) = Rc::make_mut(cursors).get_mut(name) else {
-            return Err(undefined(name).into());
+            return Err(undefined_cursor(name).into());
         };
-        let (rows, at) = cursor.go(direction)?;
-        cursor.at = at;
+        let (rows, at) = cursor.seek(direction)?;
+        cursor.position = at;
         let word = if moves { "MOVE" } else { "FETCH" };
         let count = rows.len() as u64;
-        let mut reply = Reply::tag(word);
+        let mut reply = QueryResult::tag(word);
         if !moves {
             reply.columns = Arc::clone(&cursor.columns);
             reply.rows = rows.into();
@@ -137,15 +140,19 @@ impl Postgres {
     }
 
     /// `CLOSE`.
-    pub(crate) fn close(&mut self, session: SessionId, name: Option<&str>) -> Result<Reply, Halt> {
+    pub(crate) fn close(
+        &mut self,
+        session: SessionId,
+        name: Option<&str>,
+    ) -> Result<QueryResult, Interrupt> {
         let cursors = Rc::make_mut(&mut self.store.session_mut(session).cursors);
         match name {
             None => {
                 cursors.clear();
-                Ok(Reply::tag("CLOSE CURSOR ALL"))
+                Ok(QueryResult::tag("CLOSE CURSOR ALL"))
             }
-            Some(name) if cursors.remove(name).is_some() => Ok(Reply::tag("CLOSE CURSOR")),
-            Some(name) => Err(undefined(name).into()),
+            Some(name) if cursors.remove(name).is_some() => Ok(QueryResult::tag("CLOSE CURSOR")),
+            Some(name) => Err(undefined_cursor(name).into()),
         }
     }
 }
@@ -153,40 +160,43 @@ impl Postgres {
 impl Cursor {
     /// Whether the server may still read this table for it.
     pub(crate) fn reads(&self, table: RelId) -> bool {
-        !self.lasts && self.tables.contains(&table)
+        !self.committed && self.tables.contains(&table)
     }
 
     /// The rows that a `FETCH` gives, and where it leaves the cursor.
-    fn go(&self, direction: Direction) -> Result<(Vec<Row>, usize), DbError> {
+    fn seek(&self, direction: Direction) -> Result<(Vec<Row>, usize), DbError> {
         let count = self.rows.len();
         let one = |at: i64| {
             let at = at.clamp(0, count as i64 + 1) as usize;
             let row = at.checked_sub(1).and_then(|i| self.rows.get(i));
             (row.map(Arc::clone).into_iter().collect::<Vec<Row>>(), at)
         };
-        let here = self.at as i64;
+        let here = self.position as i64;
         let (rows, at) = match direction {
-            Direction::By(0) => one(here),
-            Direction::By(by) if by > 0 => {
+            Direction::Count(0) => one(here),
+            Direction::Count(by) if by > 0 => {
                 let end = self
-                    .at
+                    .position
                     .saturating_add(usize::try_from(by).unwrap_or(usize::MAX));
-                let rows = self.rows.get(self.at..end.min(count)).unwrap_or_default();
+                let rows = self
+                    .rows
+                    .get(self.position..end.min(count))
+                    .unwrap_or_default();
                 (rows.to_vec(), end.min(count + 1))
             }
-            Direction::By(by) => {
+            Direction::Count(by) => {
                 let far = usize::try_from(by.unsigned_abs()).unwrap_or(usize::MAX);
-                let end = self.at.saturating_sub(far);
+                let end = self.position.saturating_sub(far);
                 let from = end.max(1) - 1;
-                let before = self.at.saturating_sub(1).min(count);
+                let before = self.position.saturating_sub(1).min(count);
                 let rows = self.rows.get(from..before).unwrap_or_default();
                 (rows.iter().rev().map(Arc::clone).collect(), end)
             }
-            Direction::To(number) if number < 0 => one(count as i64 + 1 + number),
-            Direction::To(number) => one(number),
+            Direction::Absolute(number) if number < 0 => one(count as i64 + 1 + number),
+            Direction::Absolute(number) => one(number),
             Direction::Relative(by) => one(here.saturating_add(by)),
         };
-        let back = at < self.at || matches!(direction, Direction::By(by) if by < 0);
+        let back = at < self.position || matches!(direction, Direction::Count(by) if by < 0);
         match self.scroll {
             Some(false) if back => {
                 let message = "cursor can only scan forward";

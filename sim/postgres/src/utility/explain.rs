@@ -6,7 +6,7 @@ use rowlock_model::{DbError, Value};
 use crate::Postgres;
 use crate::session::statement::Parsed;
 use rowlock_sql_postgres::plan::PlanKind;
-use rowlock_sql_postgres::plan::cost::{Pathway, Wanted};
+use rowlock_sql_postgres::plan::cost::{ScanKind, ScanRequirements};
 use rowlock_sql_postgres::plan::expr::Expr;
 use rowlock_sql_postgres::plan::query::{Body, From, Query, RangeKind, Select, Source};
 use rowlock_sql_postgres::plan::write::Write;
@@ -30,14 +30,14 @@ impl Postgres {
         let (schema, stamp) = self.store.schema_of(session);
         let planned = parsed.planned(&[], &schema, stamp);
         Ok(match &planned?.plan.kind {
-            PlanKind::Query(query) => self.nodes_of_query(query),
+            PlanKind::Query(query) => self.query_plan_nodes(query),
             PlanKind::Write(write) => {
                 let (verb, table, source) = match &**write {
                     Write::Update(update) => ("Update", &update.table, &update.source),
                     Write::Delete(delete) => ("Delete", &delete.table, &delete.source),
                     Write::Insert(_) | Write::Merge(_) => return Ok(None),
                 };
-                let scan = self.nodes_of_scan(source, &Wanted::default(), &[]);
+                let scan = self.scan_plan_nodes(source, &ScanRequirements::default(), &[]);
                 scan.map(|(nodes, _)| {
                     let mut all = vec![format!("{verb} on {}", table.name)];
                     all.extend(nodes);
@@ -48,7 +48,7 @@ impl Postgres {
         })
     }
 
-    fn nodes_of_query(&self, query: &Query) -> Option<Vec<String>> {
+    fn query_plan_nodes(&self, query: &Query) -> Option<Vec<String>> {
         let Body::Select(select) = &query.body else {
             return None;
         };
@@ -65,22 +65,22 @@ impl Postgres {
             Some(Expr::Const(Value::Int(n))) => Some(*n as f64),
             _ => None,
         };
-        let wanted = Wanted {
+        let wanted = ScanRequirements {
             limit: number(&query.limit),
             offset: number(&query.offset).unwrap_or(0.0),
-            part: 0.0,
-            locks: !query.locks.is_empty(),
+            tuple_fraction: 0.0,
+            locks_rows: !query.locks.is_empty(),
         };
         let mut nodes = Vec::new();
         if query.limit.is_some() || query.offset.is_some() {
             nodes.push("Limit".to_owned());
         }
-        if wanted.locks {
+        if wanted.locks_rows {
             nodes.push("LockRows".to_owned());
         }
-        let (scan, given) = self.nodes_of_scan(source, &wanted, &query.sort)?;
-        if given < query.sort.len() {
-            let kind = if given > 0 {
+        let (scan, presorted_keys) = self.scan_plan_nodes(source, &wanted, &query.sort)?;
+        if presorted_keys < query.sort.len() {
+            let kind = if presorted_keys > 0 {
                 "Incremental Sort"
             } else {
                 "Sort"
@@ -91,33 +91,33 @@ impl Postgres {
         Some(nodes)
     }
 
-    fn nodes_of_scan(
+    fn scan_plan_nodes(
         &self,
         source: &Source,
-        wanted: &Wanted,
+        wanted: &ScanRequirements,
         order: &[rowlock_sql_postgres::plan::query::SortKey],
     ) -> Option<(Vec<String>, usize)> {
-        let chosen = self.store.way_chosen(source, wanted, order.len())?;
-        let ways = source.ways.as_ref()?;
+        let best_path = self.store.choose_access_path(source, wanted, order.len())?;
+        let paths = source.access_paths.as_ref()?;
         let Some(From::Entry(entry)) = source.from else {
             return None;
         };
         let RangeKind::Table(table) = &source.range[entry].kind else {
             return None;
         };
-        let index = |way: usize| &table.indexes[ways.list[way].index].name;
+        let index = |path: usize| &table.indexes[paths.index_paths[path].index].name;
         let name = &table.name;
-        let nodes = match chosen.pathway {
-            Pathway::Sequential => vec![format!("Seq Scan on {name}")],
-            Pathway::Walk { way, backward } => {
+        let nodes = match best_path.scan {
+            ScanKind::Sequential => vec![format!("Seq Scan on {name}")],
+            ScanKind::Index { path, backward } => {
                 let how = if backward { " Backward" } else { "" };
-                vec![format!("Index Scan{how} using {} on {name}", index(way))]
+                vec![format!("Index Scan{how} using {} on {name}", index(path))]
             }
-            Pathway::Bitmap { way } => vec![
+            ScanKind::Bitmap { path } => vec![
                 format!("Bitmap Heap Scan on {name}"),
-                format!("Bitmap Index Scan on {}", index(way)),
+                format!("Bitmap Index Scan on {}", index(path)),
             ],
         };
-        Some((nodes, chosen.sorted))
+        Some((nodes, best_path.sorted_keys))
     }
 }

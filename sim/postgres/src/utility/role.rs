@@ -8,10 +8,10 @@
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Notice, Reply};
+use rowlock_model::{DbError, Notice, QueryResult};
 
-use crate::session::state::Waiting;
-use crate::session::statement::{Attempt, Halt, Planned};
+use crate::session::state::WaitReason;
+use crate::session::statement::{Attempt, Interrupt, Planned};
 use crate::storage::catalog::{CatalogRow, Edit, Schema};
 use crate::{Postgres, RelId, Stop, errors};
 use rowlock_sql_postgres::parse::control::{Privilege, RelationName};
@@ -22,7 +22,7 @@ use rowlock_sql_postgres::plan::{PlanKind, TableLock};
 pub(crate) const SUPERUSER: &str = "postgres";
 
 /// Stands for every role.
-const EVERYBODY: &str = "public";
+const PUBLIC_ROLE: &str = "public";
 
 impl Schema {
     /// Whether a role may do anything.
@@ -32,7 +32,7 @@ impl Schema {
 
     fn has_privilege(&self, role: &str, table: RelId, privilege: Privilege) -> bool {
         let granted = |to: &str| self.grants.contains(&(table, to.into(), privilege));
-        granted(role) || granted(EVERYBODY)
+        granted(role) || granted(PUBLIC_ROLE)
     }
 
     /// Whether a role exists.
@@ -61,7 +61,7 @@ impl Postgres {
         let schema = self.schema(session);
         if let PlanKind::Ddl(ddl) = &planned.plan.kind {
             let Ddl::Truncate { tables, .. } = &**ddl else {
-                return self.refuse_restricted(session, "changes of the schema");
+                return self.reject_if_not_superuser(session, "changes of the schema");
             };
             let mut tables = tables.iter();
             let denied = tables.find(|t| !schema.has_privilege(&role, t.id, Privilege::Truncate));
@@ -83,7 +83,7 @@ impl Postgres {
         // A row lock on the only table needs all of it.
         let needs_all = !planned.info.writes && planned.plan.locks.len() == 1;
         let mut denied: Vec<&Arc<str>> = Vec::new();
-        let mut partly = false;
+        let mut partially_granted = false;
         for TableLock { table, .. } in &planned.plan.locks {
             let count = needed.iter();
             let count = count
@@ -93,9 +93,9 @@ impl Postgres {
             if denies && !denied.contains(&&table.name) {
                 denied.push(&table.name);
             }
-            partly |= !denies && count != needed.len();
+            partially_granted |= !denies && count != needed.len();
         }
-        match (&denied[..], partly) {
+        match (&denied[..], partially_granted) {
             ([], false) => Ok(()),
             ([table], false) => Err(errors::permission_denied("table", table)),
             _ => {
@@ -106,7 +106,11 @@ impl Postgres {
     }
 
     /// A statement for which it is not modelled what a role that is no superuser may do.
-    pub(crate) fn refuse_restricted(&self, session: SessionId, what: &str) -> Result<(), DbError> {
+    pub(crate) fn reject_if_not_superuser(
+        &self,
+        session: SessionId,
+        what: &str,
+    ) -> Result<(), DbError> {
         match self.restricted_role(session) {
             Some(_) => {
                 let what = format!("{what} as a role that is no superuser");
@@ -123,11 +127,11 @@ impl Postgres {
         name: &Arc<str>,
         superuser: bool,
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         self.begin_utility(session, "CREATE ROLE", attempt)?;
-        self.only_superuser(session, "permission denied to create role")?;
+        self.require_superuser(session, "permission denied to create role")?;
         let schema = self.schema(session);
-        if matches!(&**name, EVERYBODY | "none") || name.starts_with("pg_") {
+        if matches!(&**name, PUBLIC_ROLE | "none") || name.starts_with("pg_") {
             let message = format!("role name \"{name}\" is reserved");
             let error = DbError::postgres("42939", message);
             return Err(match name.starts_with("pg_") {
@@ -141,7 +145,7 @@ impl Postgres {
             return Err(DbError::postgres("42710", message).into());
         }
         self.edit_roles(session, [Edit::Role(Arc::clone(name), Some(superuser))]);
-        Ok(Reply::tag("CREATE ROLE"))
+        Ok(QueryResult::tag("CREATE ROLE"))
     }
 
     /// `DROP ROLE`.
@@ -151,9 +155,9 @@ impl Postgres {
         names: &[Arc<str>],
         if_exists: bool,
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         self.begin_utility(session, "DROP ROLE", attempt)?;
-        self.only_superuser(session, "permission denied to drop role")?;
+        self.require_superuser(session, "permission denied to drop role")?;
         let schema = self.schema(session);
         let mut notices: Vec<Notice> = Vec::new();
         let mut edits = Vec::new();
@@ -197,9 +201,9 @@ impl Postgres {
             edits.push(Edit::Role(Arc::clone(name), None));
         }
         self.edit_roles(session, edits);
-        Ok(Reply {
+        Ok(QueryResult {
             notices: notices.into(),
-            ..Reply::tag("DROP ROLE")
+            ..QueryResult::tag("DROP ROLE")
         })
     }
 
@@ -212,16 +216,16 @@ impl Postgres {
         tables: &[RelationName],
         roles: &[Arc<str>],
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
+    ) -> Result<QueryResult, Interrupt> {
         let tag = if grants { "GRANT" } else { "REVOKE" };
         self.begin_utility(session, tag, attempt)?;
-        self.refuse_restricted(session, tag)?;
+        self.reject_if_not_superuser(session, tag)?;
         let schema = self.schema(session);
         let mut edits = Vec::new();
         for table in tables {
-            let table = self.named_table(session, table)?;
+            let table = self.resolve_table(session, table)?;
             for role in roles {
-                let is_known = &**role == EVERYBODY || schema.has_role(role);
+                let is_known = &**role == PUBLIC_ROLE || schema.has_role(role);
                 if !is_known {
                     return Err(errors::undefined_role(role).into());
                 }
@@ -232,18 +236,18 @@ impl Postgres {
         for edit in &edits {
             if let Edit::Grant(table, ..) = edit {
                 let row = CatalogRow::Privileges(*table);
-                match self.store.await_change(&mut attempt.run, row) {
+                match self.store.await_catalog_row(&mut attempt.journal, row) {
                     Ok(()) => {}
-                    Err(Stop::Wait) => return Err(Halt::Wait(Waiting::Lock)),
+                    Err(Stop::Wait) => return Err(Interrupt::Wait(WaitReason::Lock)),
                     Err(Stop::Error(error)) => return Err((*error).into()),
                 }
             }
         }
         self.edit_roles(session, edits);
-        Ok(Reply::tag(tag))
+        Ok(QueryResult::tag(tag))
     }
 
-    fn only_superuser(&self, session: SessionId, message: &str) -> Result<(), DbError> {
+    fn require_superuser(&self, session: SessionId, message: &str) -> Result<(), DbError> {
         match self.restricted_role(session) {
             Some(_) => Err(DbError::postgres("42501", message)),
             None => Ok(()),

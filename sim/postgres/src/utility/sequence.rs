@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Notice, Reply};
+use rowlock_model::{DbError, Notice, QueryResult};
 
-use crate::session::statement::{Attempt, Halt};
+use crate::session::statement::{Attempt, Interrupt};
 use crate::storage::catalog::Edit;
 use crate::{LockMode, LockScope, Postgres, Stop, Tag, WaitPolicy, errors};
 use rowlock_sql_postgres::parse::control::{RelationName, SequenceChange};
@@ -24,12 +24,15 @@ fn bounds(ty: Type) -> (i64, i64) {
     }
 }
 
-fn refused(message: String) -> DbError {
+fn invalid_parameter(message: String) -> DbError {
     DbError::postgres("22023", message)
 }
 
 /// A sequence with changes made, and where it starts again, if it does.
-fn changed(old: &Sequence, changes: &[SequenceChange]) -> Result<(Sequence, Option<i64>), DbError> {
+fn apply_changes(
+    old: &Sequence,
+    changes: &[SequenceChange],
+) -> Result<(Sequence, Option<i64>), DbError> {
     for (i, change) in changes.iter().enumerate() {
         let kind = std::mem::discriminant(change);
         if changes[..i]
@@ -62,7 +65,7 @@ fn changed(old: &Sequence, changes: &[SequenceChange]) -> Result<(Sequence, Opti
                 }
             }
             SequenceChange::Increment(0) => {
-                return Err(refused("INCREMENT must not be zero".to_owned()));
+                return Err(invalid_parameter("INCREMENT must not be zero".to_owned()));
             }
             SequenceChange::Increment(by) => new.increment = *by,
             SequenceChange::Min(value) => min = Some(*value),
@@ -85,29 +88,29 @@ fn changed(old: &Sequence, changes: &[SequenceChange]) -> Result<(Sequence, Opti
     for (what, value) in [("MAXVALUE", new.max), ("MINVALUE", new.min)] {
         if value < least || value > greatest {
             let message = format!("{what} ({value}) is out of range for sequence data type {ty}");
-            return Err(refused(message));
+            return Err(invalid_parameter(message));
         }
     }
     if new.min >= new.max {
         let (min, max) = (new.min, new.max);
         let message = format!("MINVALUE ({min}) must be less than MAXVALUE ({max})");
-        return Err(refused(message));
+        return Err(invalid_parameter(message));
     }
-    within("START", new.start, &new)?;
+    check_in_bounds("START", new.start, &new)?;
     let restart = restart.map(|value| value.unwrap_or(new.start));
     Ok((new, restart))
 }
 
 /// Whether a value lies within the bounds of a sequence.
-fn within(what: &str, value: i64, sequence: &Sequence) -> Result<(), DbError> {
+fn check_in_bounds(what: &str, value: i64, sequence: &Sequence) -> Result<(), DbError> {
     let (min, max) = (sequence.min, sequence.max);
     if value < min {
         let message = format!("{what} value ({value}) cannot be less than MINVALUE ({min})");
-        return Err(refused(message));
+        return Err(invalid_parameter(message));
     }
     if value > max {
         let message = format!("{what} value ({value}) cannot be greater than MAXVALUE ({max})");
-        return Err(refused(message));
+        return Err(invalid_parameter(message));
     }
     Ok(())
 }
@@ -121,12 +124,12 @@ impl Postgres {
         if_exists: bool,
         changes: &[SequenceChange],
         attempt: &mut Attempt,
-    ) -> Result<Reply, Halt> {
-        self.refuse_restricted(session, "ALTER SEQUENCE")?;
+    ) -> Result<QueryResult, Interrupt> {
+        self.reject_if_not_superuser(session, "ALTER SEQUENCE")?;
         self.begin_utility(session, "ALTER SEQUENCE", attempt)?;
-        let reply = Reply::tag("ALTER SEQUENCE");
+        let reply = QueryResult::tag("ALTER SEQUENCE");
         let Some(id) = self
-            .sequence_named(session, name)?
+            .find_sequence(session, name)?
             .map(|sequence| sequence.id)
         else {
             if !if_exists {
@@ -136,13 +139,13 @@ impl Postgres {
                 severity: "NOTICE".into(),
                 message: format!("relation \"{}\" does not exist, skipping", name.name).into(),
             };
-            return Ok(Reply {
+            return Ok(QueryResult {
                 notices: [notice].into(),
                 ..reply
             });
         };
         let granted = self.store.lock(
-            &mut attempt.run,
+            &mut attempt.journal,
             Tag::Relation(id),
             LockMode::ShareRowExclusive,
             LockScope::Transaction,
@@ -150,20 +153,22 @@ impl Postgres {
         );
         match granted {
             Ok(_) => {}
-            Err(Stop::Wait) => return Err(Halt::Wait(crate::session::state::Waiting::Lock)),
+            Err(Stop::Wait) => {
+                return Err(Interrupt::Wait(crate::session::state::WaitReason::Lock));
+            }
             Err(Stop::Error(error)) => return Err((*error).into()),
         }
         // As it is now that others are kept out.
-        let Some(old) = self.sequence_named(session, name)?.filter(|s| s.id == id) else {
+        let Some(old) = self.find_sequence(session, name)?.filter(|s| s.id == id) else {
             return Err(errors::undefined_table(&name.name).into());
         };
-        let (new, restart) = changed(&old, changes)?;
+        let (new, restart) = apply_changes(&old, changes)?;
         let state = self.store.sequence(session, id);
         let (last, called) = match restart {
             Some(value) => (value, false),
             None => state.unwrap_or((old.start, false)),
         };
-        within("RESTART", last, &new)?;
+        check_in_bounds("RESTART", last, &new)?;
         self.store.alter_sequence(session, id, last, called);
         let level = (self.store.xact(session).levels.len() - 1) as u8;
         let edit = Edit::Sequence(Arc::new(new));
@@ -172,7 +177,7 @@ impl Postgres {
         Ok(reply)
     }
 
-    fn sequence_named(
+    fn find_sequence(
         &mut self,
         session: SessionId,
         name: &RelationName,

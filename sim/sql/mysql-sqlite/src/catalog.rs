@@ -89,9 +89,9 @@ pub struct Column {
     /// It is generated when the row is written.
     pub stored: bool,
     /// The number in parentheses after its type, which is how wide integers are shown; 0 if it is not known.
-    pub width: Option<u32>,
+    pub display_width: Option<u32>,
     /// The type `JSON` of MariaDB: a long text that has to be a document.
-    pub is_document: bool,
+    pub is_json: bool,
     /// `COMMENT` (MySQL).
     pub comment: Option<Arc<str>>,
 }
@@ -168,16 +168,16 @@ pub struct ForeignKey {
     /// The columns of the parent; empty for its primary key.
     pub parent_columns: Vec<Arc<str>>,
     /// `ON DELETE`.
-    pub on_delete: Reference,
+    pub on_delete: ReferentialAction,
     /// `ON UPDATE`.
-    pub on_update: Reference,
+    pub on_update: ReferentialAction,
     /// `DEFERRABLE INITIALLY DEFERRED` (SQLite): checked at the end of the transaction.
     pub deferred: bool,
 }
 
 /// What happens to children when their parent goes or changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Reference {
+pub enum ReferentialAction {
     /// `NO ACTION`: refused, at the end of the statement (SQLite), at once (InnoDB).
     #[default]
     NoAction,
@@ -229,12 +229,12 @@ pub struct VirtualTable {
     /// Its columns: names, types.
     pub columns: Vec<(Arc<str>, DeclaredType)>,
     /// Columns that the server has and that are not modelled.
-    pub unknown: &'static [&'static str],
+    pub unsupported_columns: &'static [&'static str],
     /// The column that names the database, if there are rows only of the one that is modelled: a query has to say
     /// that it means that one.
-    pub of_database: Option<usize>,
+    pub database_column: Option<usize>,
     /// Its columns are called as they are here, however a query writes them.
-    pub names_columns: bool,
+    pub uses_declared_names: bool,
 }
 
 /// What a name in `FROM` stands for.
@@ -268,7 +268,7 @@ pub trait Catalog: fmt::Debug {
     fn database(&self) -> &str;
 
     /// What the system variable called `name` (lower case) holds: a text, a number, or a number from 0.
-    fn kind_of_variable(&self, name: &str) -> Kind {
+    fn variable_kind(&self, name: &str) -> Kind {
         let _ = name;
         Kind::Int
     }
@@ -285,12 +285,12 @@ pub trait Catalog: fmt::Debug {
     }
 
     /// How many digits a division adds behind the point (`div_precision_increment` of MySQL).
-    fn division_digits(&self) -> u8 {
+    fn div_precision_increment(&self) -> u8 {
         4
     }
 
     /// Whether `NOW()` is described as a `TIMESTAMP` (MariaDB since 11.7).
-    fn clock_is_timestamp(&self) -> bool {
+    fn now_is_timestamp(&self) -> bool {
         false
     }
 }

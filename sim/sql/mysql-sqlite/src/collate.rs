@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use crate::types::{Collation, Order};
+use crate::types::{Collation, CollationOrder};
 
 /// Compares two texts.
 pub(super) fn compare(collation: Collation, a: &str, b: &str) -> Ordering {
@@ -10,24 +10,24 @@ pub(super) fn compare(collation: Collation, a: &str, b: &str) -> Ordering {
         return Ordering::Equal;
     }
     match collation.order() {
-        Order::Bytes => a.as_bytes().cmp(b.as_bytes()),
-        Order::NoCase => {
+        CollationOrder::Bytes => a.as_bytes().cmp(b.as_bytes()),
+        CollationOrder::NoCase => {
             let fold = |byte: u8| byte.to_ascii_lowercase();
             a.bytes().map(fold).cmp(b.bytes().map(fold))
         }
-        Order::RTrim => {
+        CollationOrder::RTrim => {
             let cut = |s: &str| s.trim_end_matches(' ').len();
             a.as_bytes()[..cut(a)].cmp(&b.as_bytes()[..cut(b)])
         }
-        Order::General => {
+        CollationOrder::General => {
             let (a, b) = (a.chars().map(general_weight), b.chars().map(general_weight));
             compare_padded(a, b, general_weight(' '))
         }
-        Order::Points => {
+        CollationOrder::CodePoints => {
             let (a, b) = (a.chars().map(u32::from), b.chars().map(u32::from));
             compare_padded(a, b, u32::from(' '))
         }
-        Order::Unicode { old, padded } => {
+        CollationOrder::Unicode { old, padded } => {
             let (a, b) = (unicode_weights(a, old), unicode_weights(b, old));
             match padded {
                 true => compare_padded(a, b, SPACE),
@@ -64,10 +64,10 @@ fn general_weight(c: char) -> u32 {
 }
 
 /// White space, punctuation, symbols and digits in the order of Unicode's default table.
-const SIGNS: &str = "\t\n\u{b}\u{c}\r _-,;:!?.'\"()[]{}@*/\\&#%`^+<=>|~$0123456789";
+const SYMBOLS: &str = "\t\n\u{b}\u{c}\r _-,;:!?.'\"()[]{}@*/\\&#%`^+<=>|~$0123456789";
 
 /// The same in version 4, on which `utf8mb4_unicode_ci` is based (and in 5.2).
-const SIGNS_OLD: &str = "\t\n\u{b}\u{c}\r `^_-,;:!?.'\"()[]{}@*/\\&#%+<=>|~$0123456789";
+const SYMBOLS_UCA4: &str = "\t\n\u{b}\u{c}\r `^_-,;:!?.'\"()[]{}@*/\\&#%+<=>|~$0123456789";
 
 /// The weight of a space.
 const SPACE: u32 = 6;
@@ -76,24 +76,24 @@ const SPACE: u32 = 6;
 /// ordered by their lower-case code point after those.
 fn unicode_weights(text: &str, old: bool) -> impl Iterator<Item = u32> {
     let weights = text.chars().map(move |c| match c {
-        'ß' => [Some(letter('s')), Some(letter('s'))],
-        'æ' | 'Æ' if !old => [Some(letter('a')), Some(letter('e'))],
+        'ß' => [Some(letter_weight('s')), Some(letter_weight('s'))],
+        'æ' | 'Æ' if !old => [Some(letter_weight('a')), Some(letter_weight('e'))],
         _ => [unicode_weight(c, old), None],
     });
     weights.flatten().flatten()
 }
 
-fn letter(c: char) -> u32 {
+fn letter_weight(c: char) -> u32 {
     200 + c as u32
 }
 
 fn unicode_weight(c: char, old: bool) -> Option<u32> {
     if let Some(base) = base_letter(c) {
-        return Some(letter(base.to_ascii_lowercase()));
+        return Some(letter_weight(base.to_ascii_lowercase()));
     }
-    let signs = if old { SIGNS_OLD } else { SIGNS };
-    if let Some(place) = signs.chars().position(|known| known == c) {
-        return Some(place as u32 + 1);
+    let symbols = if old { SYMBOLS_UCA4 } else { SYMBOLS };
+    if let Some(position) = symbols.chars().position(|known| known == c) {
+        return Some(position as u32 + 1);
     }
     if c.is_ascii_control() {
         // Ignored.
@@ -119,11 +119,13 @@ fn base_letter(c: char) -> Option<char> {
 }
 
 /// Whether two characters are the same in a pattern.
-fn same(collation: Collation, a: char, b: char) -> bool {
+fn chars_equal(collation: Collation, a: char, b: char) -> bool {
     match collation.order() {
-        Order::Bytes | Order::Points | Order::RTrim => a == b,
-        Order::NoCase => a.eq_ignore_ascii_case(&b),
-        Order::General | Order::Unicode { .. } => general_weight(a) == general_weight(b),
+        CollationOrder::Bytes | CollationOrder::CodePoints | CollationOrder::RTrim => a == b,
+        CollationOrder::NoCase => a.eq_ignore_ascii_case(&b),
+        CollationOrder::General | CollationOrder::Unicode { .. } => {
+            general_weight(a) == general_weight(b)
+        }
     }
 }
 
@@ -140,8 +142,8 @@ fn like_from(collation: Collation, text: &[char], pattern: &[char], escape: Opti
     };
     if Some(first) == escape {
         return match (rest.split_first(), text.split_first()) {
-            (Some((&wanted, rest)), Some((&c, text))) => {
-                same(collation, wanted, c) && like_from(collation, text, rest, escape)
+            (Some((&expected, rest)), Some((&c, text))) => {
+                chars_equal(collation, expected, c) && like_from(collation, text, rest, escape)
             }
             _ => false,
         };
@@ -149,8 +151,8 @@ fn like_from(collation: Collation, text: &[char], pattern: &[char], escape: Opti
     match first {
         '%' => (0..=text.len()).any(|i| like_from(collation, &text[i..], rest, escape)),
         '_' => !text.is_empty() && like_from(collation, &text[1..], rest, escape),
-        wanted => text.split_first().is_some_and(|(&c, text)| {
-            same(collation, wanted, c) && like_from(collation, text, rest, escape)
+        expected => text.split_first().is_some_and(|(&c, text)| {
+            chars_equal(collation, expected, c) && like_from(collation, text, rest, escape)
         }),
     }
 }
@@ -196,9 +198,9 @@ fn glob_from(text: &[char], pattern: &[char]) -> bool {
             }
             found != negated && glob_from(text, &set[close + 1..])
         }
-        wanted => text
+        expected => text
             .split_first()
-            .is_some_and(|(&c, text)| c == wanted && glob_from(text, rest)),
+            .is_some_and(|(&c, text)| c == expected && glob_from(text, rest)),
     }
 }
 
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns() {
+    fn like_and_glob_match_patterns() {
         let bin = Collation::Binary;
         assert!(like(bin, "abc", "a%", None));
         assert!(like(bin, "abc", "_b_", None));

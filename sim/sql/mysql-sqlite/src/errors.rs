@@ -6,19 +6,23 @@ use rowlock_model::{DbError, Dialect, ErrorClass};
 
 /// An error of MySQL or MariaDB (MySQL manual, "Server Error Message Reference").
 pub fn mysql(number: u16, sqlstate: &str, message: impl Into<String>) -> DbError {
-    let class = ErrorClass::of_errno(number, sqlstate);
+    let class = ErrorClass::from_errno(number, sqlstate);
     let message: String = message.into();
-    DbError::new(class, &number.to_string(), message).with_state(sqlstate)
+    DbError::new(class, &number.to_string(), message).with_sqlstate(sqlstate)
 }
 
 /// An error of SQLite, by its extended result code (its documentation, "Result Codes").
 pub fn sqlite(code: u32, message: impl Into<String>) -> DbError {
     let message: String = message.into();
-    DbError::new(ErrorClass::of_sqlite(code), &code.to_string(), message)
+    DbError::new(
+        ErrorClass::from_sqlite_code(code),
+        &code.to_string(),
+        message,
+    )
 }
 
 /// An error of name resolution or analysis that both products have, each in its words.
-pub fn either(
+pub fn for_dialect(
     dialect: Dialect,
     number: u16,
     sqlstate: &str,
@@ -98,13 +102,13 @@ pub fn with_full_name(
 }
 
 /// 1422: inside of a statement nothing is committed.
-pub fn no_commit_inside(dialect: Dialect) -> DbError {
+pub fn commit_not_allowed(dialect: Dialect) -> DbError {
     let message = "Explicit or implicit commit is not allowed in stored function or trigger";
-    mysql(1422, "HY000", sentence(dialect, message))
+    mysql(1422, "HY000", with_period(dialect, message))
 }
 
 /// Messages of MySQL that end with a full stop, which MariaDB has taken away.
-pub fn sentence(dialect: Dialect, message: &str) -> String {
+pub fn with_period(dialect: Dialect, message: &str) -> String {
     match dialect {
         Dialect::MariaDb => message.to_owned(),
         _ => format!("{message}."),
@@ -112,7 +116,7 @@ pub fn sentence(dialect: Dialect, message: &str) -> String {
 }
 
 /// 3105, on MariaDB 1906: a generated column is given a value.
-pub fn generated(dialect: Dialect, table: &str, column: &str) -> DbError {
+pub fn generated_column_value(dialect: Dialect, table: &str, column: &str) -> DbError {
     let what = format!("The value specified for generated column '{column}' in table '{table}'");
     match dialect {
         Dialect::MariaDb => mysql(1906, "HY000", format!("{what} has been ignored")),

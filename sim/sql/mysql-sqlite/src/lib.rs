@@ -23,6 +23,6 @@ pub mod plan;
 pub mod types;
 pub mod value;
 
-pub use bind::lower;
-pub use bind::{Scalar, lower_in_trigger, lower_scalar, tables_met};
+pub use bind::bind;
+pub use bind::{BoundScalar, bind_in_trigger, bind_scalar, referenced_tables};
 pub use parse::parse;

@@ -149,7 +149,7 @@ pub enum Affinity {
 
 impl Affinity {
     /// The affinity of a declared type name (section 3.1, rules 1 to 5).
-    pub fn of_name(name: &str) -> Affinity {
+    pub fn from_type_name(name: &str) -> Affinity {
         let name = name.to_ascii_uppercase();
         let has = |part: &str| name.contains(part);
         if has("INT") {
@@ -212,7 +212,7 @@ pub enum Collation {
 
 /// The rule by which a collation orders texts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum CollationOrder {
     /// Byte by byte.
     Bytes,
     /// Without the case of ASCII letters.
@@ -220,7 +220,7 @@ pub enum Order {
     /// Without trailing spaces.
     RTrim,
     /// By code point, the shorter text filled with spaces.
-    Points,
+    CodePoints,
     /// By capital letters without accents, filled with spaces.
     General,
     /// By weights of Unicode.
@@ -254,7 +254,7 @@ const NAMES: [(Collation, &str, &str); 13] = {
 
 impl Collation {
     /// The collation of columns that name none.
-    pub fn default_of(dialect: Dialect) -> Collation {
+    pub fn default_for(dialect: Dialect) -> Collation {
         match dialect {
             Dialect::MySql => Collation::Utf8mb40900AiCi,
             Dialect::MariaDb => Collation::Utf8mb4GeneralCi,
@@ -282,26 +282,26 @@ impl Collation {
     }
 
     /// How it orders texts.
-    pub fn order(self) -> Order {
+    pub fn order(self) -> CollationOrder {
         match self {
-            Collation::Binary => Order::Bytes,
-            Collation::NoCase => Order::NoCase,
-            Collation::RTrim => Order::RTrim,
+            Collation::Binary => CollationOrder::Bytes,
+            Collation::NoCase => CollationOrder::NoCase,
+            Collation::RTrim => CollationOrder::RTrim,
             Collation::Utf8mb4Bin
             | Collation::Utf8mb3Bin
             | Collation::Latin1Bin
-            | Collation::AsciiBin => Order::Points,
+            | Collation::AsciiBin => CollationOrder::CodePoints,
             Collation::Utf8mb4GeneralCi
             | Collation::Utf8mb3GeneralCi
             | Collation::Latin1SwedishCi
-            | Collation::AsciiGeneralCi => Order::General,
-            Collation::Utf8mb40900AiCi => Order::Unicode {
+            | Collation::AsciiGeneralCi => CollationOrder::General,
+            Collation::Utf8mb40900AiCi => CollationOrder::Unicode {
                 old: false,
                 padded: false,
             },
             Collation::Utf8mb4UnicodeCi
             | Collation::Utf8mb4Unicode520Ci
-            | Collation::Utf8mb3UnicodeCi => Order::Unicode {
+            | Collation::Utf8mb3UnicodeCi => CollationOrder::Unicode {
                 old: true,
                 padded: true,
             },
@@ -309,9 +309,9 @@ impl Collation {
     }
 
     /// The usual collation of a character set, if it is modelled.
-    pub fn of_charset(charset: &str, dialect: Dialect) -> Option<Collation> {
+    pub fn default_for_charset(charset: &str, dialect: Dialect) -> Option<Collation> {
         match charset.to_ascii_lowercase().as_str() {
-            "utf8mb4" => Some(Collation::default_of(dialect)),
+            "utf8mb4" => Some(Collation::default_for(dialect)),
             "latin1" => Some(Collation::Latin1SwedishCi),
             "ascii" => Some(Collation::AsciiGeneralCi),
             "utf8mb3" | "utf8" => Some(Collation::Utf8mb3GeneralCi),
@@ -321,7 +321,7 @@ impl Collation {
     }
 
     /// The collation called `name`, if it is modelled.
-    pub fn named(name: &str, dialect: Dialect) -> Option<Collation> {
+    pub fn from_name(name: &str, dialect: Dialect) -> Option<Collation> {
         let name = name.to_ascii_lowercase();
         if dialect == Dialect::Sqlite {
             return match name.as_str() {

@@ -19,7 +19,7 @@ use crate::types::Affinity;
 
 /// A number that a text begins with, as both products read it; 0 if it begins with none. The second
 /// part says whether the whole text is the number (spaces around it do not count).
-pub fn number_of_text(text: &str) -> (Value, bool) {
+pub fn parse_numeric_prefix(text: &str) -> (Value, bool) {
     let trimmed = text.trim_start_matches(is_space);
     let bytes = trimmed.as_bytes();
     let digit = |i: usize| bytes.get(i).is_some_and(u8::is_ascii_digit);
@@ -71,8 +71,8 @@ pub fn as_float(value: &Value) -> f64 {
         Value::Int(i) => *i as f64,
         Value::Float(x) => *x,
         Value::Decimal(d) => d.to_f64().unwrap_or(0.0),
-        Value::Text(text) => as_float(&number_of_text(text).0),
-        Value::Bytes(bytes) => as_float(&number_of_text(&String::from_utf8_lossy(bytes)).0),
+        Value::Text(text) => as_float(&parse_numeric_prefix(text).0),
+        Value::Bytes(bytes) => as_float(&parse_numeric_prefix(&String::from_utf8_lossy(bytes)).0),
         Value::Date(_) | Value::Time(_) | Value::Timestamp(_) | Value::TimestampTz(_) => {
             temporal_number(value).to_f64().unwrap_or(0.0)
         }
@@ -89,7 +89,7 @@ pub fn as_decimal(value: &Value) -> Decimal {
             temporal_number(value)
         }
         Value::Text(text) => {
-            let (number, _) = number_of_text(text);
+            let (number, _) = parse_numeric_prefix(text);
             match number {
                 Value::Int(i) => Decimal::from(i),
                 _ => {
@@ -135,7 +135,7 @@ fn temporal_number(value: &Value) -> Decimal {
 }
 
 /// A value as an integer: texts by their first digits, fractions cut (SQLite `CAST`, bit operators).
-pub fn as_int_cut(value: &Value) -> i64 {
+pub fn as_int_truncated(value: &Value) -> i64 {
     match value {
         Value::Int(i) => *i,
         Value::Text(text) => integer_prefix(text),
@@ -278,13 +278,15 @@ pub fn apply_affinity(value: Value, affinity: Affinity) -> Value {
             apply_affinity(Value::text(text), affinity)
         }
         (Affinity::Text, Value::Int(_) | Value::Float(_)) => Value::Text(sqlite_text(&value)),
-        (Affinity::Numeric | Affinity::Integer, Value::Text(text)) => match number_of_text(text) {
-            (number, true) => lossless_int(number),
-            (_, false) => value,
-        },
+        (Affinity::Numeric | Affinity::Integer, Value::Text(text)) => {
+            match parse_numeric_prefix(text) {
+                (number, true) => lossless_int(number),
+                (_, false) => value,
+            }
+        }
         (Affinity::Numeric | Affinity::Integer, Value::Float(_)) => lossless_int(value),
         (Affinity::Real, Value::Int(i)) => Value::Float(*i as f64),
-        (Affinity::Real, Value::Text(text)) => match number_of_text(text) {
+        (Affinity::Real, Value::Text(text)) => match parse_numeric_prefix(text) {
             (number, true) => Value::Float(as_float(&number)),
             (_, false) => value,
         },
@@ -303,7 +305,7 @@ fn lossless_int(value: Value) -> Value {
 }
 
 /// The order of SQLite's storage classes: NULL, numbers, text, blob.
-fn class(value: &Value) -> u8 {
+fn storage_class_rank(value: &Value) -> u8 {
     match value {
         Value::Null => 0,
         Value::Bool(_) | Value::Int(_) | Value::Float(_) => 1,
@@ -321,7 +323,7 @@ pub fn compare(by: Comparison, left: &Value, right: &Value) -> Ordering {
         (false, false) => {}
     }
     match by {
-        Comparison::Classes {
+        Comparison::StorageClass {
             left: l,
             right: r,
             collation,
@@ -361,7 +363,7 @@ pub fn compare(by: Comparison, left: &Value, right: &Value) -> Ordering {
                 _ => mysql_text(left).cmp(&mysql_text(right)),
             }
         }
-        Comparison::Json => match (json::comparable(left), json::comparable(right)) {
+        Comparison::Json => match (json::to_comparable(left), json::to_comparable(right)) {
             (Value::Text(a), Value::Text(b)) => a.cmp(&b),
             (Value::Text(_), _) => Ordering::Greater,
             (_, Value::Text(_)) => Ordering::Less,
@@ -382,7 +384,7 @@ fn compare_classes(left: &Value, right: &Value, collation: crate::types::Collati
         (Value::Float(a), Value::Float(b)) => compare_floats(*a, *b),
         (Value::Text(a), Value::Text(b)) => collate::compare(collation, a, b),
         (Value::Bytes(a), Value::Bytes(b)) => a.cmp(b),
-        _ => class(left).cmp(&class(right)),
+        _ => storage_class_rank(left).cmp(&storage_class_rank(right)),
     }
 }
 
@@ -394,9 +396,9 @@ fn compare_int_float(a: i64, b: f64) -> Ordering {
     if b < -9_223_372_036_854_775_808.0 {
         return Ordering::Greater;
     }
-    let cut = b as i64;
-    a.cmp(&cut)
-        .then_with(|| compare_floats(0.0, b - cut as f64))
+    let truncated = b as i64;
+    a.cmp(&truncated)
+        .then_with(|| compare_floats(0.0, b - truncated as f64))
 }
 
 /// A value as a point in time, if it is one.
@@ -405,14 +407,14 @@ pub fn as_datetime(value: &Value) -> Option<i64> {
         Value::Timestamp(t) | Value::TimestampTz(t) => Some(*t),
         Value::Date(d) => Some(i64::from(*d) * civil::DAY_MICROS),
         Value::Text(text) => temporal::parse_datetime(text),
-        Value::Int(i) => datetime_of_number(*i),
-        Value::Decimal(d) => datetime_of_number(d.trunc().to_i64()?),
+        Value::Int(i) => datetime_from_number(*i),
+        Value::Decimal(d) => datetime_from_number(d.trunc().to_i64()?),
         _ => None,
     }
 }
 
 /// 20261130 or 20261130123000.
-fn datetime_of_number(number: i64) -> Option<i64> {
+fn datetime_from_number(number: i64) -> Option<i64> {
     let (date, time) = match number {
         ..100_000_000 => (number, 0),
         _ => (number / 1_000_000, number % 1_000_000),
@@ -431,7 +433,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_print_as_sqlite_prints_them() {
+    fn formats_floats_like_sqlite() {
         // From the shell of SQLite 3.40.
         for (x, text) in [
             (1.0, "1.0"),
@@ -449,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_what_a_text_begins_with() {
+    fn parses_numeric_prefix() {
         for (text, value, all) in [
             ("12", Value::Int(12), true),
             (" 12 ", Value::Int(12), true),
@@ -461,7 +463,7 @@ mod tests {
             ("-3", Value::Int(-3), true),
             ("1e", Value::Int(1), false),
         ] {
-            assert_eq!(number_of_text(text), (value, all), "{text}");
+            assert_eq!(parse_numeric_prefix(text), (value, all), "{text}");
         }
     }
 }

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use rowlock_explorer::Explorer;
 use rowlock_model::Isolation;
 use rowlock_model::verdict::Bounds;
-use rowlock_mysql::InnoDb;
-use rowlock_mysql::flavor::Flavour;
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
 
 use super::script::{self, Template};
 
@@ -14,7 +14,7 @@ type Client = script::Client<Template>;
 /// A program.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
-    flavour: Flavour,
+    flavor: Flavor,
     clients: Vec<Client>,
     bounds: Bounds,
 }
@@ -30,7 +30,7 @@ const MORE_TABLES: &str = "\
 impl Program {
     /// The exploration of it.
     pub(crate) fn explorer(&self) -> Explorer {
-        let database = InnoDb::new(self.flavour);
+        let database = MySql::new(self.flavor);
         let explorer = script::explorer(database, self.bounds.clone()).setup(MORE_TABLES);
         script::with_clients(explorer, &self.clients, |label, client| {
             client.process(label)
@@ -115,14 +115,14 @@ fn client() -> impl Strategy<Value = Client> {
 
 /// Random programs: two or three sessions, perhaps two of them alike.
 pub(crate) fn programs() -> impl Strategy<Value = Program> {
-    let flavours = prop_oneof![
-        2 => Just(Flavour::MYSQL),
-        1 => Just(Flavour::MARIADB_10_11),
-        1 => Just(Flavour::MARIADB_11_8),
+    let flavors = prop_oneof![
+        2 => Just(Flavor::MYSQL),
+        1 => Just(Flavor::MARIADB_10_11),
+        1 => Just(Flavor::MARIADB_11_8),
     ];
     let clients = script::clients(client, |client| client.script.statements.truncate(2));
-    (flavours, clients, script::bounds()).prop_map(|(flavour, clients, bounds)| Program {
-        flavour,
+    (flavors, clients, script::bounds()).prop_map(|(flavor, clients, bounds)| Program {
+        flavor,
         clients,
         bounds,
     })

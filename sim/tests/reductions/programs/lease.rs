@@ -27,8 +27,8 @@ impl Program {
         let explorer = script::explorer(Postgres::default(), self.bounds.clone())
             .setup(TABLE)
             .setup(self.rows)
-            .always("it is taken twice", "SELECT id FROM lease WHERE n > 1")
-            .always(
+            .never("it is taken twice", "SELECT id FROM lease WHERE n > 1")
+            .never(
                 "it is held for long",
                 "SELECT id, until FROM lease WHERE until > now() + interval '12 s'",
             )
@@ -40,7 +40,7 @@ impl Program {
 }
 
 /// What does the same at any time.
-fn timeless() -> impl Strategy<Value = String> {
+fn relative_time_statement() -> impl Strategy<Value = String> {
     let row = || 1..=2i64;
     prop_oneof![
         6 => row().prop_map(|id| format!(
@@ -70,7 +70,7 @@ fn timeless() -> impl Strategy<Value = String> {
 }
 
 /// What shows the time, or goes by it.
-fn timely() -> impl Strategy<Value = String> {
+fn absolute_time_statement() -> impl Strategy<Value = String> {
     const STATEMENTS: &[&str] = &[
         "SELECT extract(epoch FROM until)::bigint % 7 FROM lease WHERE id = 1",
         "UPDATE lease SET n = 2 WHERE extract(second FROM until) > 12",
@@ -117,10 +117,14 @@ fn programs_of<C: Strategy<Value = Client> + 'static>(
 
 /// Random programs; in every fourth or so somebody sees what time it is.
 pub(crate) fn programs() -> impl Strategy<Value = Program> {
-    programs_of(|| client(prop_oneof![14 => timeless(), 1 => timely()]))
+    programs_of(|| {
+        client(prop_oneof![14 => relative_time_statement(), 1 => absolute_time_statement()])
+    })
 }
 
 /// Programs in which somebody mostly does.
-pub(crate) fn timely_programs() -> impl Strategy<Value = Program> {
-    programs_of(|| client(prop_oneof![2 => timeless(), 1 => timely()]))
+pub(crate) fn absolute_time_programs() -> impl Strategy<Value = Program> {
+    programs_of(|| {
+        client(prop_oneof![2 => relative_time_statement(), 1 => absolute_time_statement()])
+    })
 }

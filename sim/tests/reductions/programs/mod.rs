@@ -14,7 +14,7 @@ use rowlock_model::verdict::Bounds;
 use rowlock_model::{ErrorClass, Isolation, Session as _, Value};
 use rowlock_postgres::Postgres;
 
-use script::{Script, Text};
+use script::{RandomStatement, Script};
 
 /// A statement of a session. Tables are `a` and `b`, both with rows 1 and 2. What a statement reads
 /// becomes the register of its session, which others write.
@@ -58,7 +58,7 @@ pub(crate) struct Program {
     pub(crate) crashes: u32,
 }
 
-impl Text for Statement {
+impl RandomStatement for Statement {
     const RETRIED: &'static [ErrorClass] = &[
         ErrorClass::Serialization,
         ErrorClass::Deadlock,
@@ -225,7 +225,7 @@ async fn toy_work(mut worker: Worker, client: Rc<ToyClient>) -> Control<()> {
     let mut claimed = None;
     for (text, row) in &client.statements {
         let row = claimed.clone().unwrap_or(Value::Int(*row));
-        let reply = session.exec(TOY_TEXTS[*text], &[row]).await;
+        let reply = session.execute(TOY_TEXTS[*text], &[row]).await;
         let reply = reply.expect("the statement is well-formed");
         if *text == 0 {
             claimed = reply.scalar().cloned();
@@ -241,9 +241,9 @@ impl ToyProgram {
     /// The exploration of it.
     pub(crate) fn explorer(&self) -> Explorer {
         let explorer = Explorer::new(Toy::new(self.rows).with(self.mutant))
-            .without_contention()
-            .may_hang()
-            .always("nothing is done", "done")
+            .allow_no_contention()
+            .allow_blocked_forever()
+            .never("nothing is done", "done")
             .at_end("nothing is left running", "running")
             .bounds(Bounds {
                 crashes: self.crashes,

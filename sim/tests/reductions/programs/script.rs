@@ -9,7 +9,7 @@ use rowlock_model::verdict::{Bounds, Limits};
 use rowlock_model::{DbError, ErrorClass, Isolation, Session, Value};
 
 /// A statement.
-pub(crate) trait Text {
+pub(crate) trait RandomStatement {
     /// Errors after which a session that retries begins again.
     const RETRIED: &'static [ErrorClass];
 
@@ -21,7 +21,7 @@ pub(crate) trait Text {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Template(pub(crate) String);
 
-impl Text for Template {
+impl RandomStatement for Template {
     const RETRIED: &'static [ErrorClass] = &[ErrorClass::Serialization, ErrorClass::Deadlock];
 
     fn text(&self, register: i64) -> (String, Vec<Value>) {
@@ -44,7 +44,7 @@ pub(crate) struct Script<S> {
     pub(crate) statements: Vec<S>,
 }
 
-impl<S: Text + Clone + 'static> Script<S> {
+impl<S: RandomStatement + Clone + 'static> Script<S> {
     /// The process that does so.
     pub(crate) fn process(&self, label: String) -> ProcessSpec {
         let shared = Rc::new(self.clone());
@@ -58,7 +58,7 @@ impl<S: Text + Clone + 'static> Script<S> {
             return Control::Done;
         };
         if self.begin.is_some() && error.class != ErrorClass::ConnectionLost {
-            let _ = session.exec("ROLLBACK", &[]).await;
+            let _ = session.execute("ROLLBACK", &[]).await;
         }
         match self.retries && S::RETRIED.contains(&error.class) {
             true => Control::Again(()),
@@ -68,12 +68,12 @@ impl<S: Text + Clone + 'static> Script<S> {
 
     async fn run(&self, session: &mut impl Session) -> Result<(), DbError> {
         if let Some(begin) = self.begin {
-            session.exec(begin, &[]).await?;
+            session.execute(begin, &[]).await?;
         }
         let mut register = 0;
         for statement in &self.statements {
             let (text, args) = statement.text(register);
-            let reply = session.exec(&text, &args).await?;
+            let reply = session.execute(&text, &args).await?;
             if let Some(read) = reply.scalar().and_then(Value::as_int) {
                 register = read;
             }
@@ -84,7 +84,7 @@ impl<S: Text + Clone + 'static> Script<S> {
             } else {
                 "COMMIT"
             };
-            session.exec(end, &[]).await?;
+            session.execute(end, &[]).await?;
         }
         Ok(())
     }
@@ -97,7 +97,7 @@ pub(crate) struct Client<S> {
     pub(crate) script: Script<S>,
 }
 
-impl<S: Text + Clone + 'static> Client<S> {
+impl<S: RandomStatement + Clone + 'static> Client<S> {
     /// The process that has it.
     pub(crate) fn process(&self, label: String) -> ProcessSpec {
         self.script.process(label).isolation(self.isolation)
@@ -105,7 +105,7 @@ impl<S: Text + Clone + 'static> Client<S> {
 }
 
 /// A session of one to three statements.
-pub(crate) fn client<S: Text + std::fmt::Debug>(
+pub(crate) fn client<S: RandomStatement + std::fmt::Debug>(
     isolation: impl Strategy<Value = Isolation>,
     begin: impl Strategy<Value = Option<&'static str>>,
     statement: impl Strategy<Value = S>,
@@ -133,10 +133,10 @@ const SETUP: &str = "CREATE TABLE a (id INT PRIMARY KEY, v INT NOT NULL); \
 pub(crate) fn explorer<D: Engine + Clone>(database: D, bounds: Bounds) -> Explorer {
     Explorer::new(database)
         .setup(SETUP)
-        .without_contention()
-        .may_hang()
+        .allow_no_contention()
+        .allow_blocked_forever()
         .no_deadlock()
-        .always("a stays small", "SELECT id FROM a WHERE v > 2")
+        .never("a stays small", "SELECT id FROM a WHERE v > 2")
         .at_end("b ends small", "SELECT id FROM b WHERE v = 2")
         .limits(Limits {
             states: 100_000,
@@ -152,10 +152,10 @@ pub(crate) fn with_clients<C: PartialEq>(
     process: impl Fn(String, &C) -> ProcessSpec,
 ) -> Explorer {
     let mut number = 0;
-    for alike in clients.chunk_by(PartialEq::eq) {
-        let process = process(format!("client{number}"), &alike[0]);
-        explorer = explorer.add(process.count(alike.len()));
-        number += alike.len();
+    for identical in clients.chunk_by(PartialEq::eq) {
+        let process = process(format!("client{number}"), &identical[0]);
+        explorer = explorer.add(process.count(identical.len()));
+        number += identical.len();
     }
     explorer
 }

@@ -3,24 +3,24 @@
 use std::sync::Arc;
 
 use super::LeaseClaim;
-use super::builder::Author;
+use super::builder::SqlBuilder;
 use crate::claim::mutation::Mutation;
 use crate::claim::table::DeclarationError;
-use crate::claim::text::{OfIds, Statement, Writer};
+use crate::claim::text::{IdListStatement, SqlWriter, Statement};
 use rowlock_model::Dialect;
 
-impl Author<'_> {
+impl SqlBuilder<'_> {
     /// `SELECT` of the first claimable rows in claim order, locked or not. Of a FIFO queue only the
     /// head.
-    fn select_claimable(&self, w: &mut Writer, columns: &[&Arc<str>], lock: bool) {
+    fn select_claimable(&self, w: &mut SqlWriter, columns: &[&Arc<str>], lock: bool) {
         w.raw("SELECT ").list(", ", columns, |w, column| {
-            w.name(column);
+            w.ident(column);
         });
         w.raw(" FROM ");
         self.table_name(w);
-        let word = self.head(w, " WHERE ");
-        self.claimable(w, word);
-        self.order(w, "");
+        let keyword = self.head(w, " WHERE ");
+        self.claimable(w, keyword);
+        self.order_by(w, "");
         w.limit();
         if lock {
             w.raw(" FOR UPDATE SKIP LOCKED");
@@ -37,17 +37,17 @@ impl Author<'_> {
 
     /// The claim of the lease form: lock, write the lease, answer with the rows as they were.
     pub(super) fn claim_lease(&self, locked_until: &str) -> Result<LeaseClaim, DeclarationError> {
-        let subquery = match self.rules.mutation {
+        let subquery = match self.options.mutation {
             Some(Mutation::LimitInSubquery) => Some(("IN", true)),
             Some(Mutation::PredicateOnlyInSubquery) => Some(("=", false)),
             _ => None,
         };
         match (self.dialect, subquery) {
-            (Dialect::Postgres, None) => Ok(LeaseClaim::Single(self.claim_in_one(locked_until))),
+            (Dialect::Postgres, None) => Ok(LeaseClaim::Single(self.claim_with_cte(locked_until))),
             (Dialect::Postgres, Some((operator, lock))) => Ok(LeaseClaim::Single(
                 self.claim_by_subquery(locked_until, operator, lock),
             )),
-            (_, Some(_)) => Err(DeclarationError::Refused(
+            (_, Some(_)) => Err(DeclarationError::Invalid(
                 "this mutation is a claim in one statement, of postgres only".into(),
             )),
             // One writer at a time: nothing changes between the choice and the update.
@@ -62,7 +62,7 @@ impl Author<'_> {
 
     /// PostgreSQL. The locking select stands in a CTE, which is run once: behind `IN` it may be run
     /// again for each row, and the limit with it.
-    fn claim_in_one(&self, locked_until: &str) -> Statement {
+    fn claim_with_cte(&self, locked_until: &str) -> Statement {
         let (id, columns) = (&self.table.id, self.columns());
         let mut w = self.writer();
         w.raw("WITH candidate AS (");
@@ -77,7 +77,7 @@ impl Author<'_> {
         });
         w.raw(" FROM candidate JOIN claimed ON ");
         w.column("claimed", id).raw(" = ").column("candidate", id);
-        self.order(&mut w, "candidate");
+        self.order_by(&mut w, "candidate");
         w.finish()
     }
 
@@ -94,7 +94,7 @@ impl Author<'_> {
         }
         LeaseClaim::Stamped {
             lock: lock.finish(),
-            stamp: OfIds {
+            stamp: IdListStatement {
                 before: before.finish(),
                 after: after.finish(),
             },
@@ -102,13 +102,13 @@ impl Author<'_> {
     }
 
     /// `UPDATE` that writes a new lease and counts the claim.
-    fn stamp(&self, w: &mut Writer, locked_until: &str) {
+    fn stamp(&self, w: &mut SqlWriter, locked_until: &str) {
         w.raw("UPDATE ");
         self.table_name(w);
-        w.raw(" AS target SET ").name(locked_until).raw(" = ");
+        w.raw(" AS target SET ").ident(locked_until).raw(" = ");
         self.expiry(w);
-        for column in self.counted() {
-            w.raw(", ").name(column).raw(" = ");
+        for column in self.counter_columns() {
+            w.raw(", ").ident(column).raw(" = ");
             w.column("target", column).raw(" + 1");
         }
     }
@@ -128,7 +128,7 @@ impl Author<'_> {
             Dialect::Sqlite => "",
             _ => "target",
         };
-        self.columns_before(&mut w, alias);
+        self.columns_before_claim(&mut w, alias);
         w.finish()
     }
 
@@ -137,7 +137,7 @@ impl Author<'_> {
         let mut w = self.writer();
         w.raw("UPDATE ");
         self.table_name(&mut w);
-        w.raw(" SET ").name(locked_until).raw(" = ");
+        w.raw(" SET ").ident(locked_until).raw(" = ");
         if self.fence.is_some() {
             // A clock that stepped back must not shorten the lease. With the expiry as the token
             // the client has to know the new value, and cannot leave it to the server.
@@ -145,13 +145,13 @@ impl Author<'_> {
                 Dialect::Sqlite => "max(",
                 _ => "greatest(",
             });
-            w.name(locked_until).raw(", ");
+            w.ident(locked_until).raw(", ");
             self.expiry(&mut w);
             w.raw(")");
         } else {
             self.expiry(&mut w);
         }
-        self.held(&mut w, self.mutated(Mutation::ExtendWithoutToken));
+        self.where_held(&mut w, self.mutated(Mutation::ExtendWithoutToken));
         w.finish()
     }
 
@@ -159,21 +159,21 @@ impl Author<'_> {
     ///
     /// A select, not an update of the lease to itself: such an update hits 0 rows for a client of
     /// MySQL that counts changed rows.
-    pub(super) fn prove(&self, locked_until: &str) -> Statement {
+    pub(super) fn verify(&self, locked_until: &str) -> Statement {
         let mut w = self.writer();
         if self.dialect == Dialect::Sqlite {
             // Takes the lock of the database; SQLite counts what it matched.
             w.raw("UPDATE ");
             self.table_name(&mut w);
-            w.raw(" SET ").name(locked_until).raw(" = ");
-            w.name(locked_until);
-            self.held(&mut w, false);
-            w.raw(" RETURNING ").name(&self.table.id);
+            w.raw(" SET ").ident(locked_until).raw(" = ");
+            w.ident(locked_until);
+            self.where_held(&mut w, false);
+            w.raw(" RETURNING ").ident(&self.table.id);
             return w.finish();
         }
-        w.raw("SELECT ").name(&self.table.id).raw(" FROM ");
+        w.raw("SELECT ").ident(&self.table.id).raw(" FROM ");
         self.table_name(&mut w);
-        self.held(&mut w, false);
+        self.where_held(&mut w, false);
         w.raw(" FOR UPDATE");
         w.finish()
     }

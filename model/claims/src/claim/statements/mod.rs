@@ -13,19 +13,19 @@ use std::sync::Arc;
 
 use super::mutation::Mutation;
 use super::settle::Settlement;
-use super::table::{DeclarationError, Form, Table};
-use super::text::{OfIds, Statement};
+use super::table::{ClaimStrategy, DeclarationError, Table};
+use super::text::{IdListStatement, Statement};
 use super::token::{Clock, TokenRule};
-use builder::Author;
+use builder::SqlBuilder;
 use rowlock_model::Dialect;
 
 pub use fifo::FifoGuard;
-pub(super) use fifo::Guard;
+pub(super) use fifo::GuardStatements;
 
 /// What the texts of one form depend on besides the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Rules {
-    pub(super) form: Form,
+pub(super) struct SqlOptions {
+    pub(super) strategy: ClaimStrategy,
     /// Lease form: what a settlement must match. The locks of the other forms are proof.
     pub(super) token: TokenRule,
     pub(super) clock: Clock,
@@ -33,10 +33,10 @@ pub(super) struct Rules {
     pub(super) mutation: Option<Mutation>,
 }
 
-impl Rules {
-    pub(super) fn of(form: Form) -> Rules {
-        Rules {
-            form,
+impl SqlOptions {
+    pub(super) fn new(strategy: ClaimStrategy) -> SqlOptions {
+        SqlOptions {
+            strategy,
             token: TokenRule::default(),
             clock: Clock::default(),
             fifo: None,
@@ -48,14 +48,14 @@ impl Rules {
 /// The statements for each kind of settlement: run in one transaction, the last one hits the row
 /// if it is still ours. No statement: nothing is to be written. `None`: the table cannot do it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Settlements {
+pub(super) struct SettlementStatements {
     done: Vec<Statement>,
     retry: Vec<Statement>,
     retry_after: Option<Vec<Statement>>,
     dead_letter: Option<Vec<Statement>>,
 }
 
-impl Settlements {
+impl SettlementStatements {
     /// The statements that carry out `settlement`.
     pub(super) fn statements(
         &self,
@@ -71,7 +71,7 @@ impl Settlements {
             },
             Settlement::DeadLetter => match &self.dead_letter {
                 Some(statements) => Ok(statements),
-                None => Err(DeclarationError::Refused(
+                None => Err(DeclarationError::Invalid(
                     "the table names no place for dead letters".into(),
                 )),
             },
@@ -83,8 +83,8 @@ impl Settlements {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RowLockStatements {
     pub(super) claim: Statement,
-    pub(super) settle: Settlements,
-    pub(super) guard: Option<Guard>,
+    pub(super) settle: SettlementStatements,
+    pub(super) guard: Option<GuardStatements>,
 }
 
 /// The texts of the lease form.
@@ -93,9 +93,9 @@ pub(super) struct LeaseStatements {
     pub(super) claim: LeaseClaim,
     pub(super) extend: Statement,
     /// Asks whether the lease is held, and locks the row if it is.
-    pub(super) prove: Statement,
-    pub(super) settle: Settlements,
-    pub(super) guard: Option<Guard>,
+    pub(super) verify: Statement,
+    pub(super) settle: SettlementStatements,
+    pub(super) guard: Option<GuardStatements>,
 }
 
 /// How the lease form claims.
@@ -109,7 +109,7 @@ pub(super) enum LeaseClaim {
         /// Chooses and locks.
         lock: Statement,
         /// Writes the leases.
-        stamp: OfIds,
+        stamp: IdListStatement,
     },
 }
 
@@ -125,15 +125,15 @@ pub(super) struct AdvisoryStatements {
     /// Gives it back; true if it was held.
     pub(super) unlock: Option<Statement>,
     /// Takes a row whose key is locked, if it is still claimable.
-    pub(super) take: Take,
-    pub(super) settle: Settlements,
+    pub(super) take: TakeStatements,
+    pub(super) settle: SettlementStatements,
 }
 
 /// How the advisory form takes a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Take {
+pub(super) struct TakeStatements {
     /// Counts the attempt, if that is a statement of its own: it hits the row, or the row is gone.
-    pub(super) count: Option<Statement>,
+    pub(super) increment: Option<Statement>,
     /// Answers with the row as it was before it was counted.
     pub(super) read: Statement,
 }
@@ -142,20 +142,20 @@ impl RowLockStatements {
     pub(super) fn new(
         dialect: Dialect,
         table: &Table,
-        rules: Rules,
+        options: SqlOptions,
     ) -> Result<RowLockStatements, DeclarationError> {
         if dialect == Dialect::Sqlite {
-            return Err(DeclarationError::Refused(
+            return Err(DeclarationError::Invalid(
                 "sqlite has no statements for the row lock form: it locks databases, not rows; \
                  use the lease form or the advisory form"
                     .into(),
             ));
         }
-        let author = Author::new(dialect, table, rules)?;
+        let builder = SqlBuilder::new(dialect, table, options)?;
         Ok(RowLockStatements {
-            claim: author.lock_rows(),
-            settle: author.settlements(),
-            guard: author.guard()?,
+            claim: builder.lock_rows(),
+            settle: builder.settlements(),
+            guard: builder.guard()?,
         })
     }
 }
@@ -164,16 +164,16 @@ impl LeaseStatements {
     pub(super) fn new(
         dialect: Dialect,
         table: &Table,
-        rules: Rules,
+        options: SqlOptions,
     ) -> Result<LeaseStatements, DeclarationError> {
-        let author = Author::new(dialect, table, rules)?;
-        let locked_until = author.lease_column()?;
+        let builder = SqlBuilder::new(dialect, table, options)?;
+        let locked_until = builder.lease_column()?;
         Ok(LeaseStatements {
-            claim: author.claim_lease(locked_until)?,
-            extend: author.extend(locked_until),
-            prove: author.prove(locked_until),
-            settle: author.settlements(),
-            guard: author.guard()?,
+            claim: builder.claim_lease(locked_until)?,
+            extend: builder.extend(locked_until),
+            verify: builder.verify(locked_until),
+            settle: builder.settlements(),
+            guard: builder.guard()?,
         })
     }
 }
@@ -182,18 +182,18 @@ impl AdvisoryStatements {
     pub(super) fn new(
         dialect: Dialect,
         table: &Table,
-        rules: Rules,
+        options: SqlOptions,
         probe: bool,
     ) -> Result<AdvisoryStatements, DeclarationError> {
-        let author = Author::new(dialect, table, rules)?;
-        let key = author.key()?;
+        let builder = SqlBuilder::new(dialect, table, options)?;
+        let key = builder.key()?;
         Ok(AdvisoryStatements {
-            candidates: author.candidates(&key, probe),
+            candidates: builder.candidates(&key, probe),
             probes: probe && dialect != Dialect::Sqlite,
-            lock: author.lock_key(),
-            unlock: author.unlock_key(),
-            take: author.take(),
-            settle: author.settlements(),
+            lock: builder.lock_key(),
+            unlock: builder.unlock_key(),
+            take: builder.take(),
+            settle: builder.settlements(),
         })
     }
 }

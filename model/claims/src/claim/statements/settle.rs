@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use super::Settlements;
-use super::builder::Author;
+use super::SettlementStatements;
+use super::builder::SqlBuilder;
 use crate::claim::mutation::Mutation;
-use crate::claim::table::{DeadLetter, Form};
-use crate::claim::text::{Arg, Statement, Writer};
+use crate::claim::table::{ClaimStrategy, DeadLetter};
+use crate::claim::text::{Arg, SqlWriter, Statement};
 use crate::claim::token::Clock;
 use rowlock_model::Dialect;
 
-impl Author<'_> {
-    pub(super) fn settlements(&self) -> Settlements {
-        Settlements {
+impl SqlBuilder<'_> {
+    pub(super) fn settlements(&self) -> SettlementStatements {
+        SettlementStatements {
             done: vec![self.done()],
             retry: self.retry().into_iter().collect(),
             retry_after: self.retry_after().map(|statement| vec![statement]),
@@ -22,21 +22,21 @@ impl Author<'_> {
 
     /// Whether settling ends a lease.
     fn is_lease(&self) -> bool {
-        self.rules.form == Form::Lease
+        self.options.strategy == ClaimStrategy::Lease
     }
 
     /// The column that a settlement counts up. In the other forms the claim has counted.
-    fn counted_at_settlement(&self) -> Option<&Arc<str>> {
+    fn settlement_counter(&self) -> Option<&Arc<str>> {
         let attempt = self.table.attempt.as_ref();
-        attempt.filter(|_| self.rules.form == Form::RowLock)
+        attempt.filter(|_| self.options.strategy == ClaimStrategy::RowLock)
     }
 
-    fn settled(&self, w: &mut Writer) {
-        self.held(w, self.mutated(Mutation::SettleWithoutToken));
+    fn where_settled(&self, w: &mut SqlWriter) {
+        self.where_held(w, self.mutated(Mutation::SettleWithoutToken));
     }
 
     /// `UPDATE .. SET first`, and with it the end of the lease, or the count of the attempt.
-    fn settle_update(&self, first: Option<&dyn Fn(&mut Writer)>, count: bool) -> Statement {
+    fn settle_update(&self, first: Option<&dyn Fn(&mut SqlWriter)>, count: bool) -> Statement {
         let mut w = self.writer();
         w.raw("UPDATE ");
         self.table_name(&mut w);
@@ -47,20 +47,20 @@ impl Author<'_> {
             separator = ", ";
         }
         if let (true, Some(lease)) = (self.is_lease(), &self.table.locked_until) {
-            w.raw(separator).name(lease).raw(" = NULL");
+            w.raw(separator).ident(lease).raw(" = NULL");
         }
-        if let (true, Some(attempt)) = (count, self.counted_at_settlement()) {
-            w.raw(separator).name(attempt).raw(" = ");
-            w.name(attempt).raw(" + 1");
+        if let (true, Some(attempt)) = (count, self.settlement_counter()) {
+            w.raw(separator).ident(attempt).raw(" = ");
+            w.ident(attempt).raw(" + 1");
         }
-        self.settled(&mut w);
+        self.where_settled(&mut w);
         w.finish()
     }
 
     fn done(&self) -> Statement {
         if let Some(processed_at) = &self.table.processed_at {
-            let set = |w: &mut Writer| {
-                w.name(processed_at).raw(" = ");
+            let set = |w: &mut SqlWriter| {
+                w.ident(processed_at).raw(" = ");
                 self.now(w);
             };
             return self.settle_update(Some(&set), false);
@@ -72,24 +72,24 @@ impl Author<'_> {
         let mut w = self.writer();
         w.raw("DELETE FROM ");
         self.table_name(&mut w);
-        self.settled(&mut w);
+        self.where_settled(&mut w);
         w.finish()
     }
 
     fn retry(&self) -> Option<Statement> {
-        (self.is_lease() || self.counted_at_settlement().is_some())
+        (self.is_lease() || self.settlement_counter().is_some())
             .then(|| self.settle_update(None, true))
     }
 
     fn retry_after(&self) -> Option<Statement> {
         let due = self.table.retry_after.as_ref()?;
-        let set = |w: &mut Writer| {
-            w.name(due).raw(" = ");
-            match self.rules.clock {
+        let set = |w: &mut SqlWriter| {
+            w.ident(due).raw(" = ");
+            match self.options.clock {
                 Clock::Host => {
                     w.arg(Arg::RetryAt);
                 }
-                Clock::Database => self.later(w, false, Arg::RetryIn, Arg::RetryMicros),
+                Clock::Database => self.server_clock_plus(w, false, Arg::RetryIn, Arg::RetryMicros),
             };
         };
         Some(self.settle_update(Some(&set), true))
@@ -99,8 +99,8 @@ impl Author<'_> {
         match self.table.dead_letter.as_ref()? {
             DeadLetter::Group(_) => {
                 let group = self.table.group.as_ref()?;
-                let set = |w: &mut Writer| {
-                    w.name(group).raw(" = ").arg(Arg::DeadGroup);
+                let set = |w: &mut SqlWriter| {
+                    w.ident(group).raw(" = ").arg(Arg::DeadGroup);
                 };
                 Some(vec![self.settle_update(Some(&set), false)])
             }
@@ -112,23 +112,23 @@ impl Author<'_> {
     }
 
     /// The columns that dead letters keep.
-    fn kept(&self, w: &mut Writer) {
+    fn dead_letter_columns(&self, w: &mut SqlWriter) {
         let columns = std::iter::once(&self.table.id).chain(&self.table.payload);
         w.list(", ", columns, |w, column| {
-            w.name(column);
+            w.ident(column);
         });
     }
 
     /// `INSERT INTO dead (columns) SELECT columns FROM `
-    fn insert_into(&self, w: &mut Writer, dead: &str) {
+    fn insert_into(&self, w: &mut SqlWriter, dead: &str) {
         w.raw("INSERT INTO ");
         if let Some(schema) = &self.table.schema {
-            w.name(schema).raw(".");
+            w.ident(schema).raw(".");
         }
-        w.name(dead).raw(" (");
-        self.kept(w);
+        w.ident(dead).raw(" (");
+        self.dead_letter_columns(w);
         w.raw(") SELECT ");
-        self.kept(w);
+        self.dead_letter_columns(w);
         w.raw(" FROM ");
     }
 
@@ -137,9 +137,9 @@ impl Author<'_> {
         let mut w = self.writer();
         w.raw("WITH gone AS (DELETE FROM ");
         self.table_name(&mut w);
-        self.settled(&mut w);
+        self.where_settled(&mut w);
         w.raw(" RETURNING ");
-        self.kept(&mut w);
+        self.dead_letter_columns(&mut w);
         w.raw(") ");
         self.insert_into(&mut w, dead);
         w.raw("gone");
@@ -151,7 +151,7 @@ impl Author<'_> {
         let mut w = self.writer();
         self.insert_into(&mut w, dead);
         self.table_name(&mut w);
-        self.settled(&mut w);
+        self.where_settled(&mut w);
         w.finish()
     }
 }

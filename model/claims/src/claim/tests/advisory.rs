@@ -3,9 +3,9 @@
 use super::*;
 use crate::fake::Call;
 
-type Fail = Option<Result<Reply, DbError>>;
+type Fail = Option<Result<QueryResult, DbError>>;
 
-fn rows_of(sql: &str) -> Reply {
+fn default_result(sql: &str) -> QueryResult {
     let yes = |column: &str| rows(&[column], &[&[Value::Bool(true)]]);
     match sql.split(' ').next() {
         Some("SELECT") if sql.contains("row_key") => rows(
@@ -23,26 +23,26 @@ fn rows_of(sql: &str) -> Reply {
             &[&[7.into(), 1.into(), "mail".into()]],
         ),
         Some(word @ "DELETE") => affected(word, 1),
-        Some(word) => Reply::tag(word),
-        None => Reply::default(),
+        Some(word) => QueryResult::tag(word),
+        None => QueryResult::default(),
     }
 }
 
 /// A server with three jobs, two of them of one key, whose answers may be replaced by `fail`.
 fn server(mut fail: impl FnMut(&Call) -> Fail + Send + 'static) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
-        fail(call).unwrap_or_else(|| Ok(rows_of(&call.sql)))
+        fail(call).unwrap_or_else(|| Ok(default_result(&call.sql)))
     })
 }
 
 fn open(host: &FakeHost, connections: usize, options: AdvisoryOptions) -> Advisory<FakeHost> {
-    let table = small().advisory_lock("{tenant}");
+    let table = small_table().advisory_lock("{tenant}");
     let pool = Pool::new(host.clone(), connections);
     Advisory::open(pool, Dialect::Postgres, table, options).unwrap()
 }
 
 /// The log with statements cut to what they do.
-fn words(host: &FakeHost) -> Vec<String> {
+fn steps(host: &FakeHost) -> Vec<String> {
     let kinds = [
         ("row_key", "choose"),
         ("pg_try_advisory_lock", "lock"),
@@ -59,12 +59,12 @@ fn words(host: &FakeHost) -> Vec<String> {
     host.take_log().into_iter().map(cut).collect()
 }
 
-fn no() -> Fail {
+fn false_result() -> Fail {
     Some(Ok(rows(&["locked"], &[&[Value::Bool(false)]])))
 }
 
 #[test]
-fn one_connection_a_key_and_one_row_a_key() {
+fn each_key_gets_one_connection_and_one_row() {
     let host = server(|_| None);
     host.run(async {
         let queue = open(&host, 4, AdvisoryOptions::default());
@@ -80,7 +80,7 @@ fn one_connection_a_key_and_one_row_a_key() {
         assert_eq!(host.open_sessions(), 2, "kept for the next claim");
     });
     assert_eq!(
-        words(&host),
+        steps(&host),
         [
             "1 connect",
             "1 choose",
@@ -109,14 +109,19 @@ fn a_claim_does_not_wait_for_connections_that_it_holds_itself() {
 }
 
 #[test]
-fn a_key_that_is_held_is_passed_over() {
-    let host = server(|call| call.sql.contains("try_advisory_lock").then(no).flatten());
+fn locked_key_is_skipped() {
+    let host = server(|call| {
+        call.sql
+            .contains("try_advisory_lock")
+            .then(false_result)
+            .flatten()
+    });
     host.run(async {
         let queue = open(&host, 1, AdvisoryOptions::default());
         assert!(queue.claim(3).await.unwrap().is_empty());
     });
     let expected = ["1 connect", "1 choose", "1 lock", "1 lock", "1 lock"];
-    assert_eq!(words(&host), expected, "on one connection");
+    assert_eq!(steps(&host), expected, "on one connection");
 }
 
 #[test]
@@ -131,23 +136,23 @@ fn a_row_that_was_settled_before_the_lock_is_left_alone() {
         assert!(queue.claim(1).await.unwrap().is_empty());
     });
     let expected = ["1 lock", "1 take", "1 unlock"].repeat(3);
-    assert_eq!(words(&host)[2..], expected);
+    assert_eq!(steps(&host)[2..], expected);
 }
 
 #[test]
 fn every_failure_at_every_call() {
     // Calls: 0 connect, 1 choose, 2 lock, 3 take, 4 ack, 5 unlock.
     for number in 0..=5 {
-        for failure in [refused(), lost()] {
+        for failure in [lock_timeout(), connection_lost()] {
             let gone = &*failure.code == "08006";
-            let ambiguous = |doing| ClaimError::Ambiguous {
-                doing,
+            let ambiguous = |phase| ClaimError::Ambiguous {
+                phase,
                 error: failure.clone(),
             };
             let expected = match (number, gone) {
                 (0, _) => Err(ClaimError::Connect(failure.clone())),
-                (3, true) => Err(ambiguous(Doing::Claim)),
-                (4, true) => Err(ambiguous(Doing::Settle)),
+                (3, true) => Err(ambiguous(Phase::Claim)),
+                (4, true) => Err(ambiguous(Phase::Settle)),
                 (5, _) => Ok(()),
                 _ => Err(ClaimError::Database(failure.clone())),
             };
@@ -171,7 +176,7 @@ fn every_failure_at_every_call() {
 
 #[test]
 fn an_unlock_that_is_not_confirmed_closes_the_connection() {
-    let host = server(|call| call.sql.contains("unlock").then(no).flatten());
+    let host = server(|call| call.sql.contains("unlock").then(false_result).flatten());
     host.run(async {
         let queue = open(&host, 1, AdvisoryOptions::default());
         let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
@@ -179,14 +184,14 @@ fn an_unlock_that_is_not_confirmed_closes_the_connection() {
         assert_eq!(host.open_sessions(), 0);
     });
     assert_eq!(
-        words(&host).pop().unwrap(),
+        steps(&host).pop().unwrap(),
         "1 unlock",
         "a retry writes nothing"
     );
 }
 
 #[test]
-fn a_dropped_delivery_gives_its_key_back() {
+fn dropped_delivery_releases_its_key() {
     let host = server(|_| None);
     host.run(async {
         let queue = open(&host, 1, AdvisoryOptions::default());
@@ -197,13 +202,13 @@ fn a_dropped_delivery_gives_its_key_back() {
             "on the same connection"
         );
     });
-    let words = words(&host);
+    let words = steps(&host);
     assert_eq!(words[3..5], ["1 take", "1 unlock"]);
     assert_eq!(words.iter().filter(|w| w.ends_with("connect")).count(), 1);
 }
 
 #[test]
-fn closing_gives_every_key_back_at_once() {
+fn close_releases_all_keys() {
     let host = server(|_| None);
     host.run(async {
         let queue = open(&host, 2, AdvisoryOptions::default());
@@ -235,28 +240,28 @@ fn the_handlers_transaction_ends_before_the_lock() {
             delivery.transaction(None).await.unwrap();
             delivery.settle(settlement).await.unwrap();
         });
-        assert_eq!(words(&host)[4..], expected);
+        assert_eq!(steps(&host)[4..], expected);
     }
 }
 
 #[test]
 fn a_handlers_transaction_that_had_failed_stores_nothing() {
-    let host = server(|call| (call.sql == "COMMIT").then(|| Ok(Reply::tag("ROLLBACK"))));
+    let host = server(|call| (call.sql == "COMMIT").then(|| Ok(QueryResult::tag("ROLLBACK"))));
     host.run(async {
         let queue = open(&host, 1, AdvisoryOptions::default());
         let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
         delivery.transaction(None).await.unwrap();
-        let answer = delivery.settle(Settlement::Ack).await;
-        assert_eq!(answer, Err(ClaimError::RolledBack));
+        let result = delivery.settle(Settlement::Ack).await;
+        assert_eq!(result, Err(ClaimError::RolledBack));
     });
 }
 
 #[test]
-fn mutations_make_the_mistake_that_they_name() {
+fn mutations_inject_their_bugs() {
     let run = |mutation, unlock_fails: bool| {
         let host = server(move |call| {
             let unlock = unlock_fails && call.sql.contains("unlock");
-            unlock.then(no).flatten()
+            unlock.then(false_result).flatten()
         });
         host.run(async {
             let options = AdvisoryOptions {
@@ -266,7 +271,7 @@ fn mutations_make_the_mistake_that_they_name() {
             let queue = open(&host, 1, options);
             let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
             delivery.settle(Settlement::Ack).await.unwrap();
-            (words(&host), host.open_sessions())
+            (steps(&host), host.open_sessions())
         })
     };
     let (early, _) = run(Mutation::UnlockBeforeSettle, false);
@@ -288,5 +293,5 @@ fn keys_of_one_process_exclude_one_another() {
     assert!(KeyTable::new().try_lock(&key).is_some(), "another process");
     drop(held);
     assert!(table.try_lock(&key).is_some());
-    assert_eq!(table.held(), 0);
+    assert_eq!(table.held_count(), 0);
 }

@@ -7,7 +7,7 @@ use crate::fake::Call;
 fn server(free: bool, mut fail: impl FnMut(&Call) -> bool + Send + 'static) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
         if fail(call) {
-            return Err(refused());
+            return Err(lock_timeout());
         }
         let yes = |yes: bool| rows(&["free"], &[&[Value::Int(i64::from(yes))]]);
         Ok(match call.sql.split(' ').next() {
@@ -18,8 +18,8 @@ fn server(free: bool, mut fail: impl FnMut(&Call) -> bool + Send + 'static) -> F
             }
             Some("SELECT" | "WITH") => rows(&["id", "attempt"], &[&[7.into(), 1.into()]]),
             Some(word @ ("UPDATE" | "DELETE" | "INSERT")) => affected(word, 1),
-            Some(word) => Reply::tag(word),
-            None => Reply::default(),
+            Some(word) => QueryResult::tag(word),
+            None => QueryResult::default(),
         })
     })
 }
@@ -29,7 +29,7 @@ fn table() -> Table {
 }
 
 /// The log as first words, without the connect.
-fn words(host: &FakeHost) -> Vec<String> {
+fn steps(host: &FakeHost) -> Vec<String> {
     let kinds = [
         ("INSERT", "copy"),
         ("RELEASE_LOCK", "unguard"),
@@ -51,7 +51,7 @@ fn fifo() -> Option<FifoGuard> {
 }
 
 #[test]
-fn a_row_lock_claim_has_its_guard_until_the_end_of_the_transaction() {
+fn row_lock_claim_holds_guard_until_transaction_ends() {
     for (dialect, expected) in [
         (
             Dialect::Postgres,
@@ -74,12 +74,12 @@ fn a_row_lock_claim_has_its_guard_until_the_end_of_the_transaction() {
             batch.settle_all(Settlement::Ack).await.unwrap();
             assert_eq!(host.open_sessions(), 1);
         });
-        assert_eq!(words(&host), expected);
+        assert_eq!(steps(&host), expected);
     }
 }
 
 #[test]
-fn a_queue_in_work_is_an_empty_claim() {
+fn busy_queue_yields_empty_claim() {
     let host = server(false, |_| false);
     host.run(async {
         let options = RowLockOptions {
@@ -92,16 +92,16 @@ fn a_queue_in_work_is_an_empty_claim() {
         assert_eq!(host.open_sessions(), 1);
     });
     // What was not had is not given back.
-    assert_eq!(words(&host), ["SET", "guard", "ROLLBACK"]);
+    assert_eq!(steps(&host), ["SET", "guard", "ROLLBACK"]);
 }
 
 #[test]
 fn a_fifo_queue_is_claimed_at_read_committed() {
     let host = server(true, |_| false);
     for transaction in [
-        Transaction::DatabaseDefault,
-        Transaction::At(rowlock_model::Isolation::RepeatableRead),
-        Transaction::At(rowlock_model::Isolation::Serializable),
+        ClaimIsolation::DatabaseDefault,
+        ClaimIsolation::At(rowlock_model::Isolation::RepeatableRead),
+        ClaimIsolation::At(rowlock_model::Isolation::Serializable),
     ] {
         let options = RowLockOptions {
             fifo: fifo(),
@@ -120,7 +120,7 @@ fn a_fifo_queue_is_claimed_at_read_committed() {
 fn lease(host: &FakeHost, dialect: Dialect, fifo: Option<FifoGuard>) -> Lease<FakeHost> {
     let options = LeaseOptions {
         fifo,
-        without_keeper: true,
+        without_heartbeat: true,
         ..LeaseOptions::default()
     };
     let table = table().locked_until("until").dead_letter_table("dead");
@@ -144,7 +144,7 @@ fn a_lease_on_mysql_is_stamped_and_committed() {
             assert_eq!(host.open_sessions(), 1);
             delivery.forget();
         });
-        assert_eq!(words(&host), expected);
+        assert_eq!(steps(&host), expected);
     }
 }
 
@@ -165,13 +165,13 @@ fn rows_that_the_stamp_misses_are_not_claimed() {
                 0 => assert_eq!(ids(claimed.unwrap()), []),
                 1 => {
                     let error = claimed.map(ids).unwrap_err();
-                    assert!(matches!(error, ClaimError::Contents(_)), "{error}");
+                    assert!(matches!(error, ClaimError::InvalidData(_)), "{error}");
                     assert_eq!(host.open_sessions(), 0, "closed, and so rolled back");
                 }
                 _ => assert_eq!(ids(claimed.unwrap()), [Value::Int(7), Value::Int(8)]),
             }
         });
-        let stamps = words(&host).iter().filter(|word| *word == "UPDATE").count();
+        let stamps = steps(&host).iter().filter(|word| *word == "UPDATE").count();
         assert_eq!(stamps, 1);
     }
 }
@@ -188,15 +188,15 @@ fn rows_are_delivered_in_claim_order_on_sqlite() {
             row(1, Value::Null),
         ];
         let found: Vec<&[Value]> = found.iter().map(Vec::as_slice).collect();
-        Ok::<Reply, DbError>(match call.sql.starts_with("UPDATE") {
+        Ok::<QueryResult, DbError>(match call.sql.starts_with("UPDATE") {
             true => rows(&["id", "urgency", "attempt"], &found),
-            false => Reply::default(),
+            false => QueryResult::default(),
         })
     });
     host.run(async {
         let table = table().locked_until("until").priority("urgency");
         let options = LeaseOptions {
-            without_keeper: true,
+            without_heartbeat: true,
             ..LeaseOptions::default()
         };
         let pool = Pool::new(host.clone(), 1);
@@ -211,27 +211,27 @@ fn rows_are_delivered_in_claim_order_on_sqlite() {
 /// A server with two rows, of which an update hits so many.
 fn two_rows(hit: u64) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
-        Ok::<Reply, DbError>(match call.sql.split(' ').next() {
+        Ok::<QueryResult, DbError>(match call.sql.split(' ').next() {
             Some("SELECT") => rows(
                 &["id", "attempt"],
                 &[&[7.into(), 1.into()], &[8.into(), 1.into()]],
             ),
             Some("UPDATE") => affected("UPDATE", hit),
-            Some(word) => Reply::tag(word),
-            None => Reply::default(),
+            Some(word) => QueryResult::tag(word),
+            None => QueryResult::default(),
         })
     })
 }
 
 #[test]
-fn a_claim_of_several_statements_that_fails_leaves_no_connection_behind() {
+fn failed_multi_statement_claim_closes_its_connection() {
     // Calls: 0 connect, 1 begin, 2 guard, 3 claim, 4 stamp, 5 commit.
     for number in 1..=5 {
         let host = server(true, move |call| call.number == number);
         host.run(async {
             let queue = lease(&host, Dialect::MySql, fifo());
             let error = queue.claim(1).await.unwrap_err();
-            assert_eq!(error, ClaimError::Database(refused()), "call {number}");
+            assert_eq!(error, ClaimError::Database(lock_timeout()), "call {number}");
             assert_eq!(
                 host.open_sessions(),
                 0,
@@ -249,39 +249,39 @@ fn dead_letters_are_copied_and_deleted_in_one_transaction() {
         let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
         delivery.settle(Settlement::DeadLetter).await.unwrap();
     });
-    assert_eq!(words(&host)[4..], ["BEGIN", "copy", "DELETE", "COMMIT"]);
+    assert_eq!(steps(&host)[4..], ["BEGIN", "copy", "DELETE", "COMMIT"]);
 }
 
 #[test]
-fn a_lease_is_proved_in_the_handlers_transaction() {
+fn lease_is_verified_in_handler_transaction() {
     let host = server(true, |call| call.number == 100);
     host.run(async {
         let queue = lease(&host, Dialect::Postgres, None);
         let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
         let mut own = host.connect().await.unwrap();
-        delivery.prove_in(&mut own).await.unwrap();
+        delivery.verify_in(&mut own).await.unwrap();
         delivery.forget();
     });
 }
 
 #[test]
-fn an_old_server_is_refused() {
+fn old_server_is_rejected() {
     let host = server(true, |_| false);
     host.run(async {
         let pool = Pool::new(host.clone(), 1);
-        let error = check_server(&pool, Dialect::MySql, Form::Lease)
+        let error = check_server(&pool, Dialect::MySql, ClaimStrategy::Lease)
             .await
             .unwrap_err();
         assert_eq!(
             error.to_string(),
             "mysql 8.0.0 is too old for the lease form: it needs 8.0.1 or newer"
         );
-        assert_eq!(error.next(), Next::GiveUp);
+        assert_eq!(error.recovery(), Recovery::GiveUp);
     });
 }
 
 #[test]
-fn an_extension_that_counts_no_row_is_looked_into_on_mysql() {
+fn renewal_affecting_no_row_is_rechecked_on_mysql() {
     // A client that counts changed rows is told 0 where the end of the lease is what it was.
     for (dialect, still_there, lost) in [
         (Dialect::MySql, true, false),
@@ -291,14 +291,14 @@ fn an_extension_that_counts_no_row_is_looked_into_on_mysql() {
         let host = FakeHost::new(NOW, move |call: &Call| {
             let claimed = rows(&["id", "attempt"], &[&[7.into(), 1.into()]]);
             let proof = call.sql.starts_with("SELECT `id` FROM");
-            Ok::<Reply, DbError>(match call.sql.split(' ').next() {
+            Ok::<QueryResult, DbError>(match call.sql.split(' ').next() {
                 Some("SELECT") if proof && !still_there => rows(&["id"], &[]),
                 Some("SELECT") => claimed,
                 Some("UPDATE") if call.sql.contains("RETURNING") => claimed,
                 Some("UPDATE") if call.sql.contains("AS target") => affected("UPDATE", 1),
                 Some("UPDATE") => affected("UPDATE", 0),
-                Some(word) => Reply::tag(word),
-                None => Reply::default(),
+                Some(word) => QueryResult::tag(word),
+                None => QueryResult::default(),
             })
         });
         host.run(async {

@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::*;
-use crate::fake::{Answer, Call};
+use crate::fake::{Call, FakeResponse};
 
 /// A server with one job, whose answers may be replaced by `fail`.
-fn server(mut fail: impl FnMut(&Call) -> Option<Answer> + Send + 'static) -> FakeHost {
+fn server(mut fail: impl FnMut(&Call) -> Option<FakeResponse> + Send + 'static) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
         fail(call).unwrap_or_else(|| {
             let reply = match call.sql.split(' ').next() {
@@ -16,7 +16,7 @@ fn server(mut fail: impl FnMut(&Call) -> Option<Answer> + Send + 'static) -> Fak
                     &[&[7.into(), 1.into(), "mail".into()]],
                 ),
                 Some(word @ ("UPDATE" | "DELETE")) => affected(word, 1),
-                _ => Reply::default(),
+                _ => QueryResult::default(),
             };
             Ok(reply).into()
         })
@@ -24,7 +24,7 @@ fn server(mut fail: impl FnMut(&Call) -> Option<Answer> + Send + 'static) -> Fak
 }
 
 fn open(host: &FakeHost, options: LeaseOptions) -> Lease<FakeHost> {
-    let table = small().locked_until("until");
+    let table = small_table().locked_until("until");
     Lease::open(
         Pool::new(host.clone(), 4),
         Dialect::Postgres,
@@ -34,14 +34,14 @@ fn open(host: &FakeHost, options: LeaseOptions) -> Lease<FakeHost> {
     .unwrap()
 }
 
-fn weak() -> LeaseOptions {
+fn expiry_token_options() -> LeaseOptions {
     LeaseOptions {
         token: TokenRule::Expiry,
         ..LeaseOptions::default()
     }
 }
 
-fn error(error: DbError) -> Option<Answer> {
+fn error(error: DbError) -> Option<FakeResponse> {
     Some(Err(error).into())
 }
 
@@ -59,7 +59,7 @@ fn args(line: &str) -> &str {
 fn claim_and_ack() {
     let host = server(|_| None);
     host.run(async {
-        let queue = open(&host, weak());
+        let queue = open(&host, expiry_token_options());
         let mut deliveries = queue.claim(1).await.unwrap();
         let delivery = &mut deliveries[0];
         assert_eq!(delivery.job().id(), &Value::Int(7));
@@ -89,7 +89,7 @@ fn a_fenced_token_is_the_count_after_the_claim() {
 }
 
 #[test]
-fn the_clock_is_read_after_the_connection_is_had() {
+fn clock_is_read_after_acquiring_connection() {
     for (mutation, end) in [
         (None, "2026-11-30 12:01:31+00"),
         // Ended before it begins, had the connection taken longer than the lease.
@@ -99,13 +99,16 @@ fn the_clock_is_read_after_the_connection_is_had() {
         ),
     ] {
         let host = server(|call| {
-            (call.sql == "connect").then(|| Answer {
-                result: Ok(Reply::default()),
-                after: Duration::from_secs(60),
+            (call.sql == "connect").then(|| FakeResponse {
+                result: Ok(QueryResult::default()),
+                delay: Duration::from_secs(60),
             })
         });
         host.run(async {
-            let options = LeaseOptions { mutation, ..weak() };
+            let options = LeaseOptions {
+                mutation,
+                ..expiry_token_options()
+            };
             let queue = open(&host, options);
             queue.claim(1).await.unwrap().pop().unwrap().forget();
         });
@@ -126,8 +129,8 @@ fn a_settlement_without_a_row_is_a_lost_lease() {
         let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
         let first = delivery.ack().await.unwrap_err();
         assert_eq!(
-            (first.clone(), first.next()),
-            (ClaimError::LeaseLost, Next::Redelivered)
+            (first.clone(), first.recovery()),
+            (ClaimError::LeaseLost, Recovery::Redelivered)
         );
         assert!(delivery.is_lost());
         assert_eq!(delivery.retry().await, Err(ClaimError::LeaseLost));
@@ -146,37 +149,47 @@ fn a_settlement_without_a_row_is_a_lost_lease() {
 fn every_failure_at_every_call() {
     // Calls: 0 connect, 1 claim, 2 settle.
     for (number, failure, expected, next) in [
-        (0, refused(), ClaimError::Connect(refused()), Next::TryAgain),
-        (0, lost(), ClaimError::Connect(lost()), Next::TryAgain),
         (
-            1,
-            refused(),
-            ClaimError::Database(refused()),
-            Next::TryAgain,
+            0,
+            lock_timeout(),
+            ClaimError::Connect(lock_timeout()),
+            Recovery::TryAgain,
+        ),
+        (
+            0,
+            connection_lost(),
+            ClaimError::Connect(connection_lost()),
+            Recovery::TryAgain,
         ),
         (
             1,
-            lost(),
+            lock_timeout(),
+            ClaimError::Database(lock_timeout()),
+            Recovery::TryAgain,
+        ),
+        (
+            1,
+            connection_lost(),
             ClaimError::Ambiguous {
-                doing: Doing::Claim,
-                error: lost(),
+                phase: Phase::Claim,
+                error: connection_lost(),
             },
-            Next::TryAgain,
+            Recovery::TryAgain,
         ),
         (
             2,
-            refused(),
-            ClaimError::Database(refused()),
-            Next::TryAgain,
+            lock_timeout(),
+            ClaimError::Database(lock_timeout()),
+            Recovery::TryAgain,
         ),
         (
             2,
-            lost(),
+            connection_lost(),
             ClaimError::Ambiguous {
-                doing: Doing::Settle,
-                error: lost(),
+                phase: Phase::Settle,
+                error: connection_lost(),
             },
-            Next::PerhapsRedelivered,
+            Recovery::MaybeRedelivered,
         ),
     ] {
         let host = server(move |call| match call.number == number {
@@ -185,7 +198,7 @@ fn every_failure_at_every_call() {
         });
         let lost_connection = matches!(&expected, ClaimError::Ambiguous { .. });
         host.run(async {
-            let queue = open(&host, weak());
+            let queue = open(&host, expiry_token_options());
             let result = match queue.claim(1).await {
                 Ok(mut deliveries) => {
                     let delivery = &mut deliveries[0];
@@ -199,7 +212,7 @@ fn every_failure_at_every_call() {
                 Err(error) => Err(error),
             };
             let failure = result.unwrap_err();
-            assert_eq!((failure.next(), failure), (next, expected));
+            assert_eq!((failure.recovery(), failure), (next, expected));
             // A lost connection is not used again, any other is.
             let open = usize::from(!lost_connection && number > 0);
             assert_eq!(host.open_sessions(), open);
@@ -212,25 +225,25 @@ fn a_fenced_settlement_is_sent_again_on_a_new_connection() {
     // What the second one hits tells what became of the first one, or does not.
     for (second, expected) in [
         (Ok(affected("DELETE", 1)), Ok(())),
-        (Ok(affected("DELETE", 0)), Err(Next::PerhapsRedelivered)),
-        (Err(lost()), Err(Next::PerhapsRedelivered)),
+        (Ok(affected("DELETE", 0)), Err(Recovery::MaybeRedelivered)),
+        (Err(connection_lost()), Err(Recovery::MaybeRedelivered)),
     ] {
-        let mut answers = vec![second, Err(lost())];
+        let mut answers = vec![second, Err(connection_lost())];
         let host = server(move |call| match call.sql.starts_with("DELETE") {
-            true => answers.pop().map(Answer::from),
+            true => answers.pop().map(FakeResponse::from),
             false => None,
         });
         let result = host.run(async {
             let queue = open(&host, LeaseOptions::default());
             queue.claim(1).await.unwrap()[0].ack().await
         });
-        assert_eq!(result.map_err(|error| error.next()), expected);
+        assert_eq!(result.map_err(|error| error.recovery()), expected);
         assert_eq!(args(host.take_log().last().unwrap()), "7, 2");
     }
 }
 
 #[test]
-fn a_dropped_delivery_is_given_back_in_the_background() {
+fn dropped_delivery_is_released_in_background() {
     let host = server(|_| None);
     host.run(async {
         let queue = open(&host, LeaseOptions::default());
@@ -246,10 +259,10 @@ fn a_dropped_delivery_is_given_back_in_the_background() {
 }
 
 #[test]
-fn the_keeper_extends_every_half_lease_and_by_token() {
+fn heartbeat_renews_by_token_every_half_lease() {
     let host = server(|_| None);
     host.run(async {
-        let queue = open(&host, weak());
+        let queue = open(&host, expiry_token_options());
         let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
         host.sleep(Duration::from_secs(35)).await;
         delivery.ack().await.unwrap();
@@ -271,7 +284,7 @@ fn the_keeper_extends_every_half_lease_and_by_token() {
 
 #[test]
 fn an_extension_that_fails_keeps_the_old_token() {
-    for failure in [refused(), lost()] {
+    for failure in [lock_timeout(), connection_lost()] {
         let mut once = Some(failure);
         let host = server(move |call| {
             if !is_extension(call) {
@@ -280,7 +293,7 @@ fn an_extension_that_fails_keeps_the_old_token() {
             once.take().and_then(error)
         });
         host.run(async {
-            let queue = open(&host, weak());
+            let queue = open(&host, expiry_token_options());
             let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
             host.sleep(Duration::from_secs(16)).await;
             delivery.ack().await.unwrap();
@@ -314,14 +327,14 @@ fn an_extension_that_hits_no_row_loses_the_lease() {
 #[test]
 fn a_settlement_waits_for_the_extension_in_flight() {
     let host = server(|call| {
-        is_extension(call).then(|| Answer {
+        is_extension(call).then(|| FakeResponse {
             result: Ok(affected("UPDATE", 1)),
-            after: Duration::from_secs(3),
+            delay: Duration::from_secs(3),
         })
     });
     let settled_at = Arc::new(Mutex::new(0));
     host.run(async {
-        let queue = open(&host, weak());
+        let queue = open(&host, expiry_token_options());
         let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
         host.sleep(Duration::from_secs(16)).await;
         delivery.ack().await.unwrap();
@@ -336,9 +349,9 @@ fn a_settlement_waits_for_the_extension_in_flight() {
 #[test]
 fn settling_in_the_handlers_transaction_does_not_wait() {
     let host = server(|call| {
-        is_extension(call).then(|| Answer {
+        is_extension(call).then(|| FakeResponse {
             result: Ok(affected("UPDATE", 1)),
-            after: Duration::from_secs(300),
+            delay: Duration::from_secs(300),
         })
     });
     host.run(async {
@@ -355,17 +368,17 @@ fn settling_in_the_handlers_transaction_does_not_wait() {
 }
 
 #[test]
-fn a_slow_round_delays_the_next_tick_and_is_not_made_up_for() {
+fn slow_round_delays_next_tick_without_catching_up() {
     let ticks = Arc::new(Mutex::new(Vec::new()));
     let host = server(|call| {
-        is_extension(call).then(|| Answer {
+        is_extension(call).then(|| FakeResponse {
             result: Ok(affected("UPDATE", 1)),
-            after: Duration::from_secs(20),
+            delay: Duration::from_secs(20),
         })
     });
     let seen = Arc::clone(&ticks);
     host.run(async {
-        let queue = open(&host, weak());
+        let queue = open(&host, expiry_token_options());
         let delivery = queue.claim(1).await.unwrap().pop().unwrap();
         host.take_log();
         for _ in 0..120 {
@@ -383,7 +396,7 @@ fn a_slow_round_delays_the_next_tick_and_is_not_made_up_for() {
 }
 
 #[test]
-fn a_closed_queue_claims_and_extends_no_more_but_settles() {
+fn closed_queue_only_settles() {
     let host = server(|_| None);
     host.run(async {
         let queue = open(&host, LeaseOptions::default());
@@ -398,11 +411,11 @@ fn a_closed_queue_claims_and_extends_no_more_but_settles() {
 }
 
 #[test]
-fn an_answer_that_contradicts_the_description_is_an_error() {
+fn result_contradicting_declaration_is_an_error() {
     let host = FakeHost::new(NOW, |call: &Call| {
         Ok(match call.sql.split(' ').next() {
             Some("WITH") => rows(&["id", "attempt"], &[&[7.into(), Value::Null]]),
-            _ => Reply::default(),
+            _ => QueryResult::default(),
         })
     });
     host.run(async {
@@ -412,6 +425,6 @@ fn an_answer_that_contradicts_the_description_is_an_error() {
             error.to_string(),
             "the table is not as described: column `attempt` has a value that is no integer"
         );
-        assert_eq!(error.next(), Next::GiveUp);
+        assert_eq!(error.recovery(), Recovery::GiveUp);
     });
 }

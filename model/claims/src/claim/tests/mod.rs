@@ -9,7 +9,7 @@ mod texts;
 
 use super::*;
 use crate::fake::{FakeHost, affected, rows};
-use rowlock_model::{DbError, Dialect, Host, Reply, Value};
+use rowlock_model::{DbError, Dialect, Host, QueryResult, Value};
 
 /// Microseconds in a second.
 const SECOND: i64 = 1_000_000;
@@ -18,7 +18,7 @@ const SECOND: i64 = 1_000_000;
 const NOW: i64 = 1_796_040_000 * SECOND + 250_000;
 
 /// A table with every role.
-fn full() -> Table {
+fn full_table() -> Table {
     Table::new("job", "id")
         .group("kind")
         .priority("priority")
@@ -29,14 +29,14 @@ fn full() -> Table {
 }
 
 /// A table with an id, an attempt and a payload.
-fn small() -> Table {
+fn small_table() -> Table {
     Table::new("job", "id").attempt("attempt").payload(["body"])
 }
 
-fn lost() -> DbError {
+fn connection_lost() -> DbError {
     DbError::connection_lost("reset by peer")
 }
 
-fn refused() -> DbError {
+fn lock_timeout() -> DbError {
     DbError::postgres("55P03", "canceling statement due to lock timeout")
 }

@@ -8,7 +8,7 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 
 /// A server with two jobs, whose answers may be replaced by `fail`.
 fn server(
-    mut fail: impl FnMut(&Call) -> Option<Result<Reply, DbError>> + Send + 'static,
+    mut fail: impl FnMut(&Call) -> Option<Result<QueryResult, DbError>> + Send + 'static,
 ) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
         fail(call).unwrap_or_else(|| {
@@ -21,8 +21,8 @@ fn server(
                     ],
                 ),
                 Some(word @ ("UPDATE" | "DELETE")) => affected(word, 1),
-                Some(word) => Reply::tag(word),
-                None => Reply::default(),
+                Some(word) => QueryResult::tag(word),
+                None => QueryResult::default(),
             })
         })
     })
@@ -39,7 +39,7 @@ fn open(host: &FakeHost, table: Table, options: RowLockOptions) -> RowLock<FakeH
 }
 
 /// The log without session numbers and arguments, statements cut to two words.
-fn words(host: &FakeHost) -> Vec<String> {
+fn steps(host: &FakeHost) -> Vec<String> {
     let cut = |line: String| {
         let words: Vec<&str> = line.split(' ').skip(1).take(2).collect();
         words.join(" ")
@@ -51,7 +51,7 @@ fn words(host: &FakeHost) -> Vec<String> {
 fn a_batch_is_settled_row_by_row_and_committed_once() {
     let host = server(|_| None);
     host.run(async {
-        let queue = open(&host, small(), RowLockOptions::default());
+        let queue = open(&host, small_table(), RowLockOptions::default());
         let mut batch = queue.claim(2).await.unwrap().unwrap();
         assert_eq!(batch.jobs()[0].attempt(), Some(1), "the first delivery");
         batch.settle(0, Settlement::Ack).await.unwrap();
@@ -86,7 +86,7 @@ fn an_empty_claim_leaves_no_transaction_open() {
             .then(|| Ok(rows(&["id", "attempt", "body"], &[])))
     });
     host.run(async {
-        let queue = open(&host, small(), RowLockOptions::default());
+        let queue = open(&host, small_table(), RowLockOptions::default());
         assert!(queue.claim(1).await.unwrap().is_none());
         assert!(
             queue.claim(1).await.unwrap().is_none(),
@@ -94,25 +94,25 @@ fn an_empty_claim_leaves_no_transaction_open() {
         );
     });
     let expected = ["connect", "BEGIN ISOLATION", "SELECT \"id\",", "ROLLBACK"];
-    assert_eq!(words(&host)[..4], expected);
+    assert_eq!(steps(&host)[..4], expected);
 }
 
 #[test]
-fn a_retry_that_counts_nothing_writes_nothing() {
+fn retry_without_attempt_column_writes_nothing() {
     let host = server(|_| None);
     host.run(async {
         let queue = open(&host, Table::new("job", "id"), RowLockOptions::default());
         let batch = queue.claim(1).await.unwrap().unwrap();
         batch.settle_all(Settlement::Retry).await.unwrap();
     });
-    assert_eq!(words(&host)[3..], ["ROLLBACK"]);
+    assert_eq!(steps(&host)[3..], ["ROLLBACK"]);
 }
 
 #[test]
 fn a_dropped_batch_closes_its_connection() {
     let host = server(|_| None);
     host.run(async {
-        let queue = open(&host, small(), RowLockOptions::default());
+        let queue = open(&host, small_table(), RowLockOptions::default());
         drop(queue.claim(1).await.unwrap());
         assert_eq!(host.open_sessions(), 0, "which rolls back");
         assert!(
@@ -126,11 +126,11 @@ fn a_dropped_batch_closes_its_connection() {
 fn every_failure_at_every_call() {
     // Calls: 0 connect, 1 begin, 2 claim, 3 and 4 settle, 5 commit.
     for number in 0..=5 {
-        for failure in [refused(), lost()] {
+        for failure in [lock_timeout(), connection_lost()] {
             let expected = match (number, &*failure.code) {
                 (0, _) => ClaimError::Connect(failure.clone()),
                 (5, "08006") => ClaimError::Ambiguous {
-                    doing: Doing::Commit,
+                    phase: Phase::Commit,
                     error: failure.clone(),
                 },
                 _ => ClaimError::Database(failure.clone()),
@@ -138,7 +138,7 @@ fn every_failure_at_every_call() {
             let gone = number == 0 || &*failure.code == "08006";
             let host = server(move |call| (call.number == number).then(|| Err(failure.clone())));
             host.run(async {
-                let queue = open(&host, small(), RowLockOptions::default());
+                let queue = open(&host, small_table(), RowLockOptions::default());
                 let result = match queue.claim(2).await {
                     Ok(batch) => batch.unwrap().settle_all(Settlement::Ack).await,
                     Err(error) => Err(error),
@@ -146,17 +146,17 @@ fn every_failure_at_every_call() {
                 assert_eq!(result, Err(expected), "call {number}");
                 assert_eq!(host.open_sessions(), usize::from(!gone), "call {number}");
             });
-            let last = words(&host).pop().unwrap();
+            let last = steps(&host).pop().unwrap();
             assert_eq!(last == "ROLLBACK", !gone, "call {number}: {last}");
         }
     }
 }
 
 #[test]
-fn an_error_in_a_batch_ends_all_of_it() {
-    let host = server(|call| (call.number == 3).then(|| Err(refused())));
+fn error_aborts_the_whole_batch() {
+    let host = server(|call| (call.number == 3).then(|| Err(lock_timeout())));
     host.run(async {
-        let queue = open(&host, small(), RowLockOptions::default());
+        let queue = open(&host, small_table(), RowLockOptions::default());
         let mut batch = queue.claim(2).await.unwrap().unwrap();
         batch.settle(0, Settlement::Ack).await.unwrap_err();
         assert!(batch.session().is_none());
@@ -167,18 +167,18 @@ fn an_error_in_a_batch_ends_all_of_it() {
 }
 
 #[test]
-fn a_commit_answered_by_rollback_is_a_failure() {
+fn commit_with_rollback_tag_is_a_failure() {
     for (mutation, expected) in [
         (None, Err(ClaimError::RolledBack)),
         (Some(Mutation::IgnoreCommitTag), Ok(())),
     ] {
-        let host = server(|call| (call.sql == "COMMIT").then(|| Ok(Reply::tag("ROLLBACK"))));
+        let host = server(|call| (call.sql == "COMMIT").then(|| Ok(QueryResult::tag("ROLLBACK"))));
         let result = host.run(async {
             let options = RowLockOptions {
                 mutation,
                 ..RowLockOptions::default()
             };
-            let queue = open(&host, small(), options);
+            let queue = open(&host, small_table(), options);
             let batch = queue.claim(2).await.unwrap().unwrap();
             batch.settle_all(Settlement::Ack).await
         });
@@ -187,21 +187,21 @@ fn a_commit_answered_by_rollback_is_a_failure() {
 }
 
 #[test]
-fn a_settlement_without_a_row_is_refused() {
+fn settlement_without_a_row_is_rejected() {
     let host = server(|call| (call.number == 3).then(|| Ok(affected("DELETE", 0))));
     host.run(async {
-        let queue = open(&host, small(), RowLockOptions::default());
+        let queue = open(&host, small_table(), RowLockOptions::default());
         let mut batch = queue.claim(1).await.unwrap().unwrap();
         assert_eq!(
             batch.settle(0, Settlement::Ack).await,
             Err(ClaimError::RowGone)
         );
     });
-    assert_eq!(words(&host).pop().unwrap(), "ROLLBACK");
+    assert_eq!(steps(&host).pop().unwrap(), "ROLLBACK");
 }
 
 #[test]
-fn what_the_handler_wrote_is_undone_unless_acked() {
+fn handler_writes_are_undone_unless_acked() {
     let options = || RowLockOptions {
         undo_unless_acked: true,
         ..RowLockOptions::default()
@@ -215,7 +215,7 @@ fn what_the_handler_wrote_is_undone_unless_acked() {
         })
     });
     host.run(async {
-        let queue = open(&host, small(), options());
+        let queue = open(&host, small_table(), options());
         let batch = queue.claim(1).await.unwrap().unwrap();
         batch.settle_all(Settlement::Retry).await.unwrap();
         let batch = queue.claim(1).await.unwrap().unwrap();
@@ -226,7 +226,7 @@ fn what_the_handler_wrote_is_undone_unless_acked() {
         ));
     });
     assert_eq!(
-        words(&host)[3..],
+        steps(&host)[3..],
         [
             "SAVEPOINT claimed",
             "ROLLBACK TO",
@@ -244,9 +244,9 @@ fn what_the_handler_wrote_is_undone_unless_acked() {
 #[test]
 fn the_level_is_chosen_or_left_to_the_database() {
     for (transaction, text) in [
-        (Transaction::DatabaseDefault, "1 BEGIN"),
+        (ClaimIsolation::DatabaseDefault, "1 BEGIN"),
         (
-            Transaction::At(Isolation::RepeatableRead),
+            ClaimIsolation::At(Isolation::RepeatableRead),
             "1 BEGIN ISOLATION LEVEL REPEATABLE READ",
         ),
     ] {
@@ -256,16 +256,21 @@ fn the_level_is_chosen_or_left_to_the_database() {
                 transaction,
                 ..RowLockOptions::default()
             };
-            let queue = open(&host, small(), options);
-            queue.claim(1).await.unwrap().unwrap().give_back().await;
+            let queue = open(&host, small_table(), options);
+            queue.claim(1).await.unwrap().unwrap().release().await;
         });
         assert_eq!(host.take_log()[1], text);
     }
     let options = RowLockOptions {
-        transaction: Transaction::At(Isolation::ReadUncommitted),
+        transaction: ClaimIsolation::At(Isolation::ReadUncommitted),
         ..RowLockOptions::default()
     };
     let host = server(|_| None);
-    let refused = RowLock::open(Pool::new(host, 1), Dialect::Postgres, small(), options);
+    let refused = RowLock::open(
+        Pool::new(host, 1),
+        Dialect::Postgres,
+        small_table(),
+        options,
+    );
     assert!(matches!(refused, Err(ClaimError::Declaration(_))));
 }

@@ -15,7 +15,7 @@ fn token(expiry_micros: i64) -> Token {
 }
 
 #[test]
-fn a_settlement_uses_what_the_extension_left() {
+fn settlement_uses_token_left_by_renewal() {
     for (succeeded, left) in [(true, 20), (false, 10)] {
         let slots = Slots::default();
         let key = slots.insert(Value::Int(1), token(10));
@@ -42,30 +42,30 @@ fn a_lost_slot_is_lost_for_every_later_use() {
     slots.begin_extend(key, 20).unwrap().lost();
     assert!(slots.is_lost(key));
     assert!(slots.begin_extend(key, 30).is_none());
-    assert_eq!(slots.settle_ahead(key).unwrap_err(), Lost);
+    assert_eq!(slots.begin_settle_nowait(key).unwrap_err(), Lost);
 }
 
 #[test]
-fn settling_ahead_takes_the_token_that_is_held() {
+fn nowait_settlement_uses_held_token() {
     let slots = Slots::default();
     let key = slots.insert(Value::Int(1), token(10));
     let extension = slots.begin_extend(key, 20).unwrap();
-    let settling = slots.settle_ahead(key).unwrap();
+    let settling = slots.begin_settle_nowait(key).unwrap();
     assert_eq!(settling.token, token(10));
     extension.succeeded();
     // The extension ended under a settlement and must not take its place.
-    assert!(slots.held().is_empty());
+    assert!(slots.held_keys().is_empty());
     drop(settling);
-    assert_eq!(slots.held(), [key]);
+    assert_eq!(slots.held_keys(), [key]);
 }
 
 #[test]
-fn slots_are_used_again_and_not_extended_while_settling() {
+fn slots_are_reused_and_not_renewed_while_settling() {
     let slots = Slots::default();
     let first = slots.insert(Value::Int(1), token(10));
     let second = slots.insert(Value::Int(2), token(10));
-    let settling = slots.settle_ahead(first).unwrap();
-    assert_eq!(slots.held(), [second]);
+    let settling = slots.begin_settle_nowait(first).unwrap();
+    assert_eq!(slots.held_keys(), [second]);
     settling.done();
     assert_eq!(slots.insert(Value::Int(3), token(30)), first);
 }

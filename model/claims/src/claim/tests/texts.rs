@@ -3,34 +3,35 @@
 use super::*;
 use crate::claim::settle::Settlement;
 use crate::claim::statements::{
-    AdvisoryStatements, LeaseClaim, LeaseStatements, RowLockStatements, Rules, Settlements,
+    AdvisoryStatements, LeaseClaim, LeaseStatements, RowLockStatements, SettlementStatements,
+    SqlOptions,
 };
-use crate::claim::text::{Statement, Values};
+use crate::claim::text::{Params, Statement};
 use std::time::Duration;
 
 /// The text of a statement for seven rows.
 fn text(statement: &Statement) -> String {
-    let values = Values {
+    let values = Params {
         limit: 7,
-        ..Values::default()
+        ..Params::default()
     };
     statement.text(&values).into_owned()
 }
 
-fn lease(table: &Table, rules: Rules) -> LeaseStatements {
-    LeaseStatements::new(Dialect::Postgres, table, rules).unwrap()
+fn lease(table: &Table, options: SqlOptions) -> LeaseStatements {
+    LeaseStatements::new(Dialect::Postgres, table, options).unwrap()
 }
 
-fn locking() -> Rules {
-    Rules::of(Form::RowLock)
+fn locking() -> SqlOptions {
+    SqlOptions::new(ClaimStrategy::RowLock)
 }
 
-fn fenced() -> Rules {
-    Rules::of(Form::Lease)
+fn fenced() -> SqlOptions {
+    SqlOptions::new(ClaimStrategy::Lease)
 }
 
-fn expiry() -> Rules {
-    Rules {
+fn expiry() -> SqlOptions {
+    SqlOptions {
         token: TokenRule::Expiry,
         ..fenced()
     }
@@ -45,7 +46,7 @@ fn claim(statements: &LeaseStatements) -> String {
 }
 
 /// The texts of a settlement, with `; ` between them.
-fn texts(settlements: &Settlements, settlement: Settlement) -> String {
+fn texts(settlements: &SettlementStatements, settlement: Settlement) -> String {
     let statements = settlements.statements(settlement).unwrap();
     let texts: Vec<String> = statements.iter().map(text).collect();
     texts.join("; ")
@@ -57,7 +58,7 @@ fn settle(statements: &LeaseStatements, settlement: Settlement) -> String {
 
 #[test]
 fn a_row_lock_claim_with_every_role() {
-    let statements = RowLockStatements::new(Dialect::Postgres, &full(), locking()).unwrap();
+    let statements = RowLockStatements::new(Dialect::Postgres, &full_table(), locking()).unwrap();
     assert_eq!(
         text(&statements.claim),
         "SELECT \"id\", \"priority\", \"due\", \"attempt\", \"body\" FROM \"job\" \
@@ -80,7 +81,7 @@ fn a_row_lock_claim_with_every_role() {
 }
 
 #[test]
-fn a_table_that_cannot_do_something_says_so() {
+fn unsupported_operations_are_reported() {
     let table = Table::new("job", "id");
     let texts = RowLockStatements::new(Dialect::Postgres, &table, locking()).unwrap();
     assert_eq!(texts.settle.statements(Settlement::Retry), Ok(&[][..]));
@@ -93,8 +94,8 @@ fn a_table_that_cannot_do_something_says_so() {
         refused(Settlement::DeadLetter),
         "the table names no place for dead letters"
     );
-    let error = |table: &Table, rules| {
-        let texts = LeaseStatements::new(Dialect::Postgres, table, rules);
+    let error = |table: &Table, options| {
+        let texts = LeaseStatements::new(Dialect::Postgres, table, options);
         texts.unwrap_err().to_string()
     };
     assert_eq!(
@@ -103,7 +104,7 @@ fn a_table_that_cannot_do_something_says_so() {
     );
     let leased = table.locked_until("until");
     assert!(error(&leased, fenced()).starts_with("a fenced token"));
-    let on_server = Rules {
+    let on_server = SqlOptions {
         clock: Clock::Database,
         ..expiry()
     };
@@ -111,8 +112,8 @@ fn a_table_that_cannot_do_something_says_so() {
 }
 
 #[test]
-fn a_lease_claim_locks_stamps_and_answers_in_one_statement() {
-    let table = full().locked_until("until");
+fn lease_claim_locks_updates_and_returns_in_one_statement() {
+    let table = full_table().locked_until("until");
     assert_eq!(
         claim(&lease(&table, expiry())),
         "WITH candidate AS (SELECT \"id\", \"priority\", \"due\", \"attempt\", \"body\" \
@@ -130,8 +131,8 @@ fn a_lease_claim_locks_stamps_and_answers_in_one_statement() {
 }
 
 #[test]
-fn a_settlement_names_the_token() {
-    let table = small().locked_until("until");
+fn settlement_checks_the_token() {
+    let table = small_table().locked_until("until");
     let weak = lease(&table, expiry());
     assert_eq!(
         settle(&weak, Settlement::Ack),
@@ -160,7 +161,7 @@ fn a_settlement_names_the_token() {
 
 #[test]
 fn a_finished_row_loses_its_lease_and_keeps_its_attempts() {
-    let table = full().locked_until("until");
+    let table = full_table().locked_until("until");
     let texts = lease(&table, fenced());
     assert_eq!(
         settle(&texts, Settlement::Drop),
@@ -176,7 +177,7 @@ fn a_finished_row_loses_its_lease_and_keeps_its_attempts() {
 
 #[test]
 fn dead_letters_move_in_one_statement_or_change_their_group() {
-    let moved = small()
+    let moved = small_table()
         .locked_until("until")
         .dead_letter_table("dead \"job\"");
     assert_eq!(
@@ -186,7 +187,7 @@ fn dead_letters_move_in_one_statement_or_change_their_group() {
          RETURNING \"id\", \"body\") \
          INSERT INTO \"dead \"\"job\"\"\" (\"id\", \"body\") SELECT \"id\", \"body\" FROM gone"
     );
-    let group = full().locked_until("until").dead_letter_group("dead");
+    let group = full_table().locked_until("until").dead_letter_group("dead");
     assert_eq!(
         settle(&lease(&group, fenced()), Settlement::DeadLetter),
         "UPDATE \"job\" SET \"kind\" = $1, \"until\" = NULL \
@@ -195,8 +196,11 @@ fn dead_letters_move_in_one_statement_or_change_their_group() {
 }
 
 #[test]
-fn a_separate_fence_counts_beside_the_attempts() {
-    let table = small().locked_until("until").fence("claims").schema("work");
+fn separate_fence_is_incremented_with_attempt() {
+    let table = small_table()
+        .locked_until("until")
+        .fence("claims")
+        .schema("work");
     let texts = lease(&table, fenced());
     assert!(claim(&texts).contains(
         "UPDATE \"work\".\"job\" AS target SET \"until\" = $2, \
@@ -210,24 +214,24 @@ fn a_separate_fence_counts_beside_the_attempts() {
 }
 
 #[test]
-fn the_database_clock_is_one_for_all() {
-    let table = small().locked_until("until");
-    let rules = Rules {
+fn database_clock_is_read_in_sql() {
+    let table = small_table().locked_until("until");
+    let options = SqlOptions {
         clock: Clock::Database,
         ..fenced()
     };
-    let texts = lease(&table, rules);
+    let texts = lease(&table, options);
     assert!(claim(&texts).contains("(\"until\" IS NULL OR \"until\" <= statement_timestamp())"));
     assert!(claim(&texts).contains("SET \"until\" = clock_timestamp() + $1"));
 }
 
 #[test]
-fn mutations_make_the_mistake_that_they_name() {
-    let table = small().locked_until("until");
+fn mutations_inject_their_bugs() {
+    let table = small_table().locked_until("until");
     let mutated = |mutation| {
         lease(
             &table,
-            Rules {
+            SqlOptions {
                 mutation: Some(mutation),
                 ..fenced()
             },
@@ -261,7 +265,7 @@ fn mutations_make_the_mistake_that_they_name() {
 
 #[test]
 fn mysql_and_mariadb_lock_then_stamp() {
-    let table = full().locked_until("until");
+    let table = full_table().locked_until("until");
     for dialect in [Dialect::MySql, Dialect::MariaDb] {
         let statements = LeaseStatements::new(dialect, &table, fenced()).unwrap();
         let LeaseClaim::Stamped { lock, stamp } = &statements.claim else {
@@ -285,11 +289,13 @@ fn mysql_and_mariadb_lock_then_stamp() {
              WHERE target.`id` IN (?, ?, ?) AND (`until` IS NULL OR `until` <= ?)"
         );
         assert_eq!(
-            text(&statements.prove),
+            text(&statements.verify),
             "SELECT `id` FROM `job` WHERE `id` = ? AND `attempt` = ? \
              AND `until` IS NOT NULL FOR UPDATE"
         );
-        let moved = small().locked_until("until").dead_letter_table("dead");
+        let moved = small_table()
+            .locked_until("until")
+            .dead_letter_table("dead");
         let statements = LeaseStatements::new(dialect, &moved, expiry()).unwrap();
         assert_eq!(
             settle(&statements, Settlement::DeadLetter),
@@ -301,7 +307,7 @@ fn mysql_and_mariadb_lock_then_stamp() {
 
 #[test]
 fn sqlite_claims_leases_in_one_update_and_has_no_row_locks() {
-    let table = small().locked_until("until");
+    let table = small_table().locked_until("until");
     let statements = LeaseStatements::new(Dialect::Sqlite, &table, fenced()).unwrap();
     assert_eq!(
         claim(&statements),
@@ -316,29 +322,29 @@ fn sqlite_claims_leases_in_one_update_and_has_no_row_locks() {
 }
 
 #[test]
-fn instants_have_a_type_that_reads_back_as_written() {
-    let table = small().locked_until("until");
+fn timestamp_types_must_round_trip() {
+    let table = small_table().locked_until("until");
     let refused = |dialect, instants| {
-        let table = table.clone().instants(instants);
+        let table = table.clone().timestamp_type(instants);
         LeaseStatements::new(dialect, &table, fenced()).is_err()
     };
-    assert!(refused(Dialect::MySql, InstantType::WithTimeZone));
-    assert!(refused(Dialect::MariaDb, InstantType::WithTimeZone));
-    assert!(refused(Dialect::Sqlite, InstantType::WithTimeZone));
-    assert!(refused(Dialect::Sqlite, InstantType::WithoutTimeZone));
+    assert!(refused(Dialect::MySql, TimestampType::WithTimeZone));
+    assert!(refused(Dialect::MariaDb, TimestampType::WithTimeZone));
+    assert!(refused(Dialect::Sqlite, TimestampType::WithTimeZone));
+    assert!(refused(Dialect::Sqlite, TimestampType::WithoutTimeZone));
     for dialect in Dialect::ALL {
-        assert!(!refused(dialect, InstantType::Microseconds));
+        assert!(!refused(dialect, TimestampType::Microseconds));
         assert!(LeaseStatements::new(dialect, &table, fenced()).is_ok());
     }
 }
 
 #[test]
-fn a_fifo_queue_locks_its_head_alone_behind_a_guard() {
-    let rules = |fifo| Rules {
+fn fifo_queue_locks_only_its_head_under_a_guard() {
+    let options = |fifo| SqlOptions {
         fifo: Some(fifo),
         ..locking()
     };
-    let new = |dialect, table: &Table, fifo| RowLockStatements::new(dialect, table, rules(fifo));
+    let new = |dialect, table: &Table, fifo| RowLockStatements::new(dialect, table, options(fifo));
     let table = Table::new("job", "id").group("kind").schema("work");
     let statements = new(Dialect::Postgres, &table, FifoGuard::Lock).unwrap();
     assert_eq!(
@@ -349,7 +355,7 @@ fn a_fifo_queue_locks_its_head_alone_behind_a_guard() {
     );
     let guard = statements.guard.unwrap();
     assert_eq!(
-        text(&guard.take),
+        text(&guard.acquire),
         "SELECT pg_try_advisory_xact_lock(hashtextextended($1, 0)) AS free"
     );
     assert_eq!(guard.release, None);
@@ -358,7 +364,7 @@ fn a_fifo_queue_locks_its_head_alone_behind_a_guard() {
         .guard
         .unwrap();
     assert_eq!(
-        text(&guard.take),
+        text(&guard.acquire),
         "SELECT GET_LOCK(SHA2(CONCAT(DATABASE(), '.', ?), 256), 0) AS free"
     );
     assert_eq!(
@@ -367,7 +373,7 @@ fn a_fifo_queue_locks_its_head_alone_behind_a_guard() {
     );
     let counts = new(Dialect::MariaDb, &table, FifoGuard::Counts).unwrap();
     assert_eq!(
-        text(&counts.guard.unwrap().take),
+        text(&counts.guard.unwrap().acquire),
         "SELECT (SELECT COUNT(*) FROM `work`.`job` WHERE `kind` = ?) = \
          (SELECT COUNT(*) FROM `work`.`job` WHERE `kind` = ? FOR UPDATE SKIP LOCKED) AS free"
     );
@@ -385,12 +391,12 @@ fn a_fifo_queue_locks_its_head_alone_behind_a_guard() {
 
 #[test]
 fn a_fifo_lease_waits_for_the_leases_of_its_queue() {
-    let rules = Rules {
+    let options = SqlOptions {
         fifo: Some(FifoGuard::Lock),
         ..fenced()
     };
-    let table = small().locked_until("until").group("kind");
-    let statements = LeaseStatements::new(Dialect::Sqlite, &table, rules).unwrap();
+    let table = small_table().locked_until("until").group("kind");
+    let statements = LeaseStatements::new(Dialect::Sqlite, &table, options).unwrap();
     assert_eq!(statements.guard, None, "one writer at a time");
     assert!(claim(&statements).contains(
         "(SELECT \"id\" FROM \"job\" WHERE \"id\" = (SELECT \"id\" FROM \"job\" \
@@ -400,12 +406,20 @@ fn a_fifo_lease_waits_for_the_leases_of_its_queue() {
 }
 
 fn advisory(dialect: Dialect, table: &Table, probe: bool) -> AdvisoryStatements {
-    AdvisoryStatements::new(dialect, table, Rules::of(Form::Advisory), probe).unwrap()
+    AdvisoryStatements::new(
+        dialect,
+        table,
+        SqlOptions::new(ClaimStrategy::Advisory),
+        probe,
+    )
+    .unwrap()
 }
 
 #[test]
 fn an_advisory_claim_chooses_locks_and_takes() {
-    let table = small().group("kind").advisory_lock("it's {tenant}-{id}");
+    let table = small_table()
+        .group("kind")
+        .advisory_lock("it's {tenant}-{id}");
     let statements = advisory(Dialect::Postgres, &table, true);
     assert_eq!(
         text(&statements.candidates),
@@ -438,7 +452,7 @@ fn an_advisory_claim_chooses_locks_and_takes() {
 
 #[test]
 fn names_of_locks_on_mysql_are_short_and_belong_to_the_database() {
-    let table = small().advisory_lock("{tenant}");
+    let table = small_table().advisory_lock("{tenant}");
     let statements = advisory(Dialect::MySql, &table, true);
     let name = "CAST(CONCAT(LOWER(DATABASE()), '.', CONCAT_WS('', `tenant`)) AS CHAR)";
     let name = format!("IF(CHAR_LENGTH({name}) <= 64, {name}, SHA2({name}, 256))");
@@ -454,7 +468,7 @@ fn names_of_locks_on_mysql_are_short_and_belong_to_the_database() {
         "SELECT GET_LOCK(?, 0) AS locked"
     );
     assert_eq!(
-        text(&statements.take.count.unwrap()),
+        text(&statements.take.increment.unwrap()),
         "UPDATE `job` SET `attempt` = `attempt` + 1 WHERE `id` = ?"
     );
     assert_eq!(
@@ -465,7 +479,7 @@ fn names_of_locks_on_mysql_are_short_and_belong_to_the_database() {
 
 #[test]
 fn keys_on_sqlite_are_locked_in_the_process() {
-    let table = small().advisory_lock("t{tenant}");
+    let table = small_table().advisory_lock("t{tenant}");
     let statements = advisory(Dialect::Sqlite, &table, true);
     assert_eq!(
         text(&statements.candidates),
@@ -479,10 +493,15 @@ fn keys_on_sqlite_are_locked_in_the_process() {
 #[test]
 fn advisory_keys_are_checked() {
     let error = |dialect, key: &str| {
-        let table = small().advisory_lock(key);
-        AdvisoryStatements::new(dialect, &table, Rules::of(Form::Advisory), true)
-            .unwrap_err()
-            .to_string()
+        let table = small_table().advisory_lock(key);
+        AdvisoryStatements::new(
+            dialect,
+            &table,
+            SqlOptions::new(ClaimStrategy::Advisory),
+            true,
+        )
+        .unwrap_err()
+        .to_string()
     };
     for (key, why) in [
         ("", "is empty"),
@@ -494,9 +513,15 @@ fn advisory_keys_are_checked() {
     }
     assert!(error(Dialect::Postgres, "{}").starts_with("`` is no identifier"));
     assert!(error(Dialect::MySql, "a\\b").contains("backslash"));
-    let both = small().advisory_lock("a").locked_until("until");
+    let both = small_table().advisory_lock("a").locked_until("until");
     assert!(both.validate(Dialect::Postgres).is_err());
-    assert_eq!(small().form(), Form::RowLock);
-    assert_eq!(small().locked_until("until").form(), Form::Lease);
-    assert_eq!(small().advisory_lock("a").form(), Form::Advisory);
+    assert_eq!(small_table().strategy(), ClaimStrategy::RowLock);
+    assert_eq!(
+        small_table().locked_until("until").strategy(),
+        ClaimStrategy::Lease
+    );
+    assert_eq!(
+        small_table().advisory_lock("a").strategy(),
+        ClaimStrategy::Advisory
+    );
 }

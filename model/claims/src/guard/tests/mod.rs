@@ -8,28 +8,28 @@ use std::task::{Context, Waker};
 
 use super::*;
 use crate::fake::{Call, FakeHost, FakeSession, rows};
-use rowlock_model::{DbError, ErrorClass, Reply, Value};
+use rowlock_model::{DbError, ErrorClass, QueryResult, Value};
 
 const PID: i64 = 4711;
 
-type Scripted = Result<Reply, DbError>;
+type Scripted = Result<QueryResult, DbError>;
 
 /// What a server answers to which every lock is free.
-fn usual(sql: &str) -> Reply {
-    let answer = |column: &str| rows(&[column, "pid"], &[&[Value::Bool(true), PID.into()]]);
+fn default_result(sql: &str) -> QueryResult {
+    let result = |column: &str| rows(&[column, "pid"], &[&[Value::Bool(true), PID.into()]]);
     if sql.contains("unlock") {
-        answer("unlocked")
+        result("unlocked")
     } else if sql.contains("pg_backend_pid") {
-        answer("held")
+        result("held")
     } else {
-        Reply::tag("SELECT")
+        QueryResult::tag("SELECT")
     }
 }
 
 /// A server whose answers may be replaced.
 fn server(mut other: impl FnMut(&Call) -> Option<Scripted> + Send + 'static) -> FakeHost {
     FakeHost::new(0, move |call: &Call| {
-        other(call).unwrap_or_else(|| Ok(usual(&call.sql)))
+        other(call).unwrap_or_else(|| Ok(default_result(&call.sql)))
     })
 }
 
@@ -37,7 +37,7 @@ fn timeout() -> DbError {
     DbError::postgres("55P03", "canceling statement due to lock timeout")
 }
 
-fn lost() -> DbError {
+fn connection_lost() -> DbError {
     DbError::connection_lost("postgresql://app:hunter22@db/x is gone")
 }
 
@@ -47,46 +47,46 @@ fn imposter() -> DbError {
 }
 
 /// Proves once, and says whether the proof failed.
-struct Prove {
+struct CheckOnce {
     host: FakeHost,
     swallow: bool,
     fail: bool,
 }
 
-impl Body<FakeSession> for Prove {
+impl GuardedWork<FakeSession> for CheckOnce {
     type Output = ();
     type Error = String;
 
     async fn run(&mut self, guard: &mut Guard<FakeSession>) -> Result<(), String> {
-        let proof = guard.require_ownership(&self.host).await;
+        let check = guard.require_ownership(&self.host).await;
         if self.fail {
             return Err("the body".to_owned());
         }
-        match proof {
+        match check {
             Err(error) if !self.swallow => Err(error.to_string()),
             _ => Ok(()),
         }
     }
 }
 
-fn body(host: &FakeHost) -> Prove {
-    Prove {
+fn body(host: &FakeHost) -> CheckOnce {
+    CheckOnce {
         host: host.clone(),
         swallow: false,
         fail: false,
     }
 }
 
-fn run(host: &FakeHost, body: &mut Prove) -> Result<(), GuardedError<String>> {
+fn run(host: &FakeHost, body: &mut CheckOnce) -> Result<(), GuardedError<String>> {
     host.run(guarded(host, "alpha", GuardOptions::default(), body))
 }
 
 #[test]
-fn three_statements_take_it_one_proves_it_one_gives_it_back() {
+fn acquire_verify_and_release_statements() {
     let host = server(|_| None);
     run(&host, &mut body(&host)).unwrap();
     assert_eq!(host.open_sessions(), 0);
-    let proof = "1 SELECT pg_backend_pid() AS pid, EXISTS (SELECT 1 FROM pg_locks \
+    let check = "1 SELECT pg_backend_pid() AS pid, EXISTS (SELECT 1 FROM pg_locks \
          WHERE locktype = 'advisory' AND granted AND pid = pg_backend_pid() \
          AND classid::bigint = $1 AND objid::bigint = $2 AND objsubid = 1) AS held \
          [2388754483, 2243291422]";
@@ -96,8 +96,8 @@ fn three_statements_take_it_one_proves_it_one_gives_it_back() {
             "1 connect",
             "1 SELECT set_config('lock_timeout', $1, false) [30000]",
             "1 SELECT pg_advisory_lock($1) [-8187121688807872226]",
-            proof,
-            proof,
+            check,
+            check,
             "1 SELECT pg_advisory_unlock($1) AS unlocked, pg_backend_pid() AS pid \
              [-8187121688807872226]",
             "1 close",
@@ -110,7 +110,7 @@ fn every_failure_at_every_call() {
     // Calls: 0 connect, 1 deadline, 2 lock, 3 proof of the acquisition, 4 proof of the body,
     // 5 unlock, 6 close.
     for number in 0..=6 {
-        for failure in [timeout(), lost(), imposter()] {
+        for failure in [timeout(), connection_lost(), imposter()] {
             let fails = failure.clone();
             let host = server(move |call| (call.number == number).then(|| Err(fails.clone())));
             let error = run(&host, &mut body(&host)).unwrap_err();
@@ -122,9 +122,9 @@ fn every_failure_at_every_call() {
             };
             assert_eq!(error.to_string(), expected, "call {number}");
             let kind = match number {
-                0..=3 => matches!(error, GuardedError::NotHeld(_)),
+                0..=3 => matches!(error, GuardedError::NotAcquired(_)),
                 4 => matches!(error, GuardedError::Body(_)),
-                _ => matches!(error, GuardedError::Doubt(_)),
+                _ => matches!(error, GuardedError::Unconfirmed(_)),
             };
             assert!(kind, "call {number}: {error:?}");
             assert_eq!(host.open_sessions(), 0, "call {number}");
@@ -140,7 +140,7 @@ fn every_failure_at_every_call() {
 }
 
 #[test]
-fn cancelled_at_any_await_it_leaves_no_connection_behind() {
+fn cancellation_at_any_await_closes_the_connection() {
     for polls in 0.. {
         let host = server(|_| None);
         let mut own = body(&host);
@@ -158,16 +158,16 @@ fn cancelled_at_any_await_it_leaves_no_connection_behind() {
 }
 
 #[test]
-fn a_cancelled_proof_leaves_the_guard_retired() {
+fn canceled_check_retires_the_guard() {
     let host = server(|_| None);
     host.run(async {
         let mut guard = Guard::acquire(&host, "a", GuardOptions::default())
             .await
             .unwrap();
         {
-            let mut proof = pin!(guard.require_ownership(&host));
+            let mut check = pin!(guard.require_ownership(&host));
             let mut context = Context::from_waker(Waker::noop());
-            assert!(proof.as_mut().poll(&mut context).is_pending());
+            assert!(check.as_mut().poll(&mut context).is_pending());
         }
         assert_eq!(host.open_sessions(), 0, "with a reply on its way");
         let again = guard.require_ownership(&host).await;
@@ -178,15 +178,15 @@ fn a_cancelled_proof_leaves_the_guard_retired() {
 }
 
 #[test]
-fn a_proof_is_of_this_session_and_of_this_process() {
-    let answers = [
+fn ownership_check_requires_same_session_and_backend() {
+    let results = [
         rows(&["held", "pid"], &[&[Value::Bool(false), PID.into()]]),
         rows(&["held", "pid"], &[&[Value::Bool(true), (PID + 1).into()]]),
         rows(&["held", "pid"], &[]),
         rows(&["held", "pid"], &[&[Value::Null, PID.into()]]),
     ];
-    for answer in answers {
-        let given = answer.clone();
+    for result in results {
+        let given = result.clone();
         let host = server(move |call| (call.number == 4).then(|| Ok(given.clone())));
         host.run(async {
             let mut guard = Guard::acquire(&host, "a", GuardOptions::default())
@@ -205,13 +205,13 @@ fn a_proof_is_of_this_session_and_of_this_process() {
 #[test]
 fn a_release_is_confirmed_by_the_process_that_locked() {
     let unlocked = |yes: Value, pid: i64| rows(&["unlocked", "pid"], &[&[yes, pid.into()]]);
-    for answer in [
+    for result in [
         unlocked(Value::Bool(false), PID),
         unlocked(Value::Bool(true), PID + 1),
         unlocked(Value::Null, PID),
         rows(&["unlocked", "pid"], &[]),
     ] {
-        let host = server(move |call| call.sql.contains("unlock").then(|| Ok(answer.clone())));
+        let host = server(move |call| call.sql.contains("unlock").then(|| Ok(result.clone())));
         host.run(async {
             let mut guard = Guard::acquire(&host, "a", GuardOptions::default())
                 .await
@@ -229,7 +229,7 @@ fn a_release_is_confirmed_by_the_process_that_locked() {
 }
 
 #[test]
-fn released_twice_is_released_once() {
+fn release_is_idempotent() {
     let host = server(|_| None);
     host.run(async {
         let mut guard = Guard::acquire(&host, "a", GuardOptions::default())
@@ -244,8 +244,8 @@ fn released_twice_is_released_once() {
 }
 
 #[test]
-fn the_bodys_error_comes_before_those_of_cleaning_up() {
-    let host = server(|call| (call.sql == "close").then(|| Err(lost())));
+fn body_error_takes_precedence_over_cleanup_errors() {
+    let host = server(|call| (call.sql == "close").then(|| Err(connection_lost())));
     let mut own = body(&host);
     own.fail = true;
     let error = run(&host, &mut own).unwrap_err();
@@ -254,16 +254,19 @@ fn the_bodys_error_comes_before_those_of_cleaning_up() {
 }
 
 #[test]
-fn a_swallowed_proof_is_found_out_at_the_end() {
-    let host = server(|call| (call.number == 4).then(|| Err(lost())));
+fn ignored_check_failure_is_detected_on_release() {
+    let host = server(|call| (call.number == 4).then(|| Err(connection_lost())));
     let mut own = body(&host);
     own.swallow = true;
     let error = run(&host, &mut own).unwrap_err();
-    assert!(matches!(error, GuardedError::Doubt(GuardError::Release(_))));
+    assert!(matches!(
+        error,
+        GuardedError::Unconfirmed(GuardError::Release(_))
+    ));
 }
 
 /// The whole chain of an error as one text.
-fn chain(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(error) = source {
@@ -280,19 +283,19 @@ fn errors_have_fixed_texts_and_causes_without_secrets() {
         .with_detail("host=db password='hunter 22' token hunter22");
     let host = server(move |call| (call.number == 1).then(|| Err(failure.clone())));
     let options = GuardOptions {
-        secrets: Secrets::none().and("hunter22"),
+        secrets: Secrets::none().with("hunter22"),
         ..GuardOptions::default()
     };
     let error = host.run(Guard::acquire(&host, "a", options)).unwrap_err();
     assert_eq!(
-        chain(&error),
+        error_chain(&error),
         "the write guard is not available: 53300: too many connections for ***: \
          host=db password=*** token ***"
     );
 }
 
 #[test]
-fn mutations_make_the_mistake_that_they_name() {
+fn mutations_inject_their_bugs() {
     let log = |mutation| {
         let host = server(|_| None);
         let options = GuardOptions {

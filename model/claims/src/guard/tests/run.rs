@@ -6,7 +6,7 @@ use super::*;
 
 /// What destination, workspace and journal do, all counted together with the session's calls.
 #[derive(Clone, Default)]
-struct World {
+struct FakeEnvironment {
     done: Arc<Mutex<Vec<String>>>,
     fails_at: Option<usize>,
     /// Another schema, another published checksum, no reservation.
@@ -17,20 +17,20 @@ struct World {
 
 #[derive(Debug, thiserror::Error)]
 #[error("{0} failed with secret hunter22")]
-struct Broken(String);
+struct InjectedError(String);
 
-impl World {
-    fn step(&self, name: &str) -> Result<(), Broken> {
+impl FakeEnvironment {
+    fn step(&self, name: &str) -> Result<(), InjectedError> {
         let mut done = self.done.lock().unwrap();
         done.push(name.to_owned());
         match self.fails_at == Some(done.len() - 1) {
-            true => Err(Broken(name.to_owned())),
+            true => Err(InjectedError(name.to_owned())),
             false => Ok(()),
         }
     }
 
     fn host(&self) -> FakeHost {
-        let world = self.clone();
+        let env = self.clone();
         server(move |call| {
             let words = [
                 ("set_config", "deadline"),
@@ -40,7 +40,7 @@ impl World {
             ];
             let word = words.iter().find(|(text, _)| call.sql.contains(text));
             let name = word.map_or(&*call.sql, |(_, word)| word);
-            world.step(name).is_err().then(|| Err(lost()))
+            env.step(name).is_err().then(|| Err(connection_lost()))
         })
     }
 
@@ -49,34 +49,34 @@ impl World {
     }
 }
 
-impl Destination for World {
-    type Error = Broken;
+impl Destination for FakeEnvironment {
+    type Error = InjectedError;
 
-    async fn schema(&mut self) -> Result<Arc<str>, Broken> {
+    async fn schema(&mut self) -> Result<Arc<str>, InjectedError> {
         self.step("schema")?;
         Ok(if self.other_schema { "s2" } else { "s1" }.into())
     }
 
-    async fn write(&mut self, operation: &Operation) -> Result<(), Broken> {
+    async fn write(&mut self, operation: &Operation) -> Result<(), InjectedError> {
         self.step(&format!("write {}", operation.name))
     }
 }
 
-impl Workspace for World {
-    type Error = Broken;
+impl Workspace for FakeEnvironment {
+    type Error = InjectedError;
 
-    async fn plan(&mut self, schema: &str) -> Result<Plan, Broken> {
+    async fn plan(&mut self, schema: &str) -> Result<Plan, InjectedError> {
         self.step("plan")?;
         let mut plan = plan();
         plan.schema = schema.into();
         Ok(plan)
     }
 
-    async fn publish(&mut self, _plan: &Plan) -> Result<(), Broken> {
+    async fn publish(&mut self, _plan: &Plan) -> Result<(), InjectedError> {
         self.step("publish")
     }
 
-    async fn verify(&mut self, plan: &Plan) -> Result<String, Broken> {
+    async fn verify(&mut self, plan: &Plan) -> Result<String, InjectedError> {
         self.step("verify")?;
         Ok(match self.other_checksum {
             true => "another".to_owned(),
@@ -85,19 +85,19 @@ impl Workspace for World {
     }
 }
 
-impl Journal for World {
-    type Error = Broken;
+impl Journal for FakeEnvironment {
+    type Error = InjectedError;
 
-    async fn reserve(&mut self) -> Result<bool, Broken> {
+    async fn reserve(&mut self) -> Result<bool, InjectedError> {
         self.step("reserve")?;
         Ok(!self.reserved)
     }
 
-    async fn checkpoint(&mut self, _report: &Report) -> Result<(), Broken> {
+    async fn checkpoint(&mut self, _report: &Report) -> Result<(), InjectedError> {
         self.step("checkpoint")
     }
 
-    async fn succeed(&mut self) -> Result<(), Broken> {
+    async fn succeed(&mut self) -> Result<(), InjectedError> {
         self.step("succeed")
     }
 }
@@ -112,10 +112,10 @@ fn plan() -> Plan {
         configuration: "alpha".into(),
         schema: "s1".into(),
         operations: vec![
-            operation("a", Kind::Create),
-            operation("b", Kind::Delete),
-            operation("c", Kind::Update),
-            operation("d", Kind::Update),
+            operation("a", OperationKind::Create),
+            operation("b", OperationKind::Delete),
+            operation("c", OperationKind::Update),
+            operation("d", OperationKind::Update),
         ],
     }
 }
@@ -130,14 +130,14 @@ fn confirmed() -> Confirmation {
 
 fn options() -> GuardOptions {
     GuardOptions {
-        secrets: Secrets::none().and("hunter22"),
+        secrets: Secrets::none().with("hunter22"),
         ..GuardOptions::default()
     }
 }
 
-fn run_apply(world: &World, confirmation: &Confirmation) -> Report {
-    let host = world.host();
-    let (mut destination, mut journal) = (world.clone(), world.clone());
+fn run_apply(env: &FakeEnvironment, confirmation: &Confirmation) -> Report {
+    let host = env.host();
+    let (mut destination, mut journal) = (env.clone(), env.clone());
     let report = host.run(apply(
         &host,
         &plan(),
@@ -150,10 +150,9 @@ fn run_apply(world: &World, confirmation: &Confirmation) -> Report {
     report
 }
 
-fn run_sync(world: &World, confirmation: &Confirmation) -> Report {
-    let host = world.host();
-    let (mut workspace, mut destination, mut journal) =
-        (world.clone(), world.clone(), world.clone());
+fn run_sync(env: &FakeEnvironment, confirmation: &Confirmation) -> Report {
+    let host = env.host();
+    let (mut workspace, mut destination, mut journal) = (env.clone(), env.clone(), env.clone());
     let report = host.run(sync(
         &host,
         "alpha",
@@ -174,41 +173,41 @@ const WRITES: [&str; 7] = [
 const END: [&str; 4] = ["unlock", "close", "checkpoint", "succeed"];
 
 #[test]
-fn an_applied_plan_is_proved_written_proved_released_and_recorded() {
-    let world = World::default();
-    let report = run_apply(&world, &confirmed());
+fn apply_verifies_writes_releases_and_records() {
+    let env = FakeEnvironment::default();
+    let report = run_apply(&env, &confirmed());
     assert_eq!(report.outcome, Outcome::Succeeded);
     assert_eq!(report.completed, ["a".into(), "c".into(), "d".into()]);
     assert_eq!(report.skipped, ["b".into()], "nothing is ever deleted");
     let start = ["reserve", "connect", "deadline", "lock", "prove", "schema"];
-    assert_eq!(world.log(), [&start[..], &WRITES, &END].concat());
+    assert_eq!(env.log(), [&start[..], &WRITES, &END].concat());
 }
 
 #[test]
 fn a_sync_plans_and_publishes_under_the_guard() {
-    let world = World::default();
-    let report = run_sync(&world, &confirmed());
+    let env = FakeEnvironment::default();
+    let report = run_sync(&env, &confirmed());
     assert_eq!(report.outcome, Outcome::Succeeded);
     let start = [
         "reserve", "connect", "deadline", "lock", "prove", "schema", "plan", "publish", "verify",
     ];
-    assert_eq!(world.log(), [&start[..], &WRITES, &END].concat());
+    assert_eq!(env.log(), [&start[..], &WRITES, &END].concat());
 }
 
 #[test]
-fn every_failure_of_anything_is_failed_before_the_first_write_and_ambiguous_after_it() {
-    type Runs = fn(&World, &Confirmation) -> Report;
+fn failures_are_ambiguous_only_after_the_first_write() {
+    type Runs = fn(&FakeEnvironment, &Confirmation) -> Report;
     for run in [run_apply as Runs, run_sync] {
-        let whole = World::default();
+        let whole = FakeEnvironment::default();
         run(&whole, &confirmed());
         let names = whole.log();
         let first_write = names.iter().position(|name| name == "write a").unwrap();
         for (index, name) in names.iter().enumerate() {
-            let world = World {
+            let env = FakeEnvironment {
                 fails_at: Some(index),
-                ..World::default()
+                ..FakeEnvironment::default()
             };
-            let report = run(&world, &confirmed());
+            let report = run(&env, &confirmed());
             let expected = match index < first_write {
                 true => (Outcome::Failed, Execution::Failed),
                 false => (Outcome::Ambiguous, Execution::Interrupted),
@@ -221,7 +220,7 @@ fn every_failure_of_anything_is_failed_before_the_first_write_and_ambiguous_afte
             let ambiguous = report.outcome == Outcome::Ambiguous;
             assert_eq!(report.reconciliation_required, ambiguous);
             assert!(report.stopped.is_some(), "{name}");
-            assert!(!world.log().contains(&"succeed".to_owned()) || name == "succeed");
+            assert!(!env.log().contains(&"succeed".to_owned()) || name == "succeed");
             // Every operation is in the record once: done, uncertain, or not sent.
             let uncertain = report.uncertain.iter();
             let known = report
@@ -238,22 +237,22 @@ fn every_failure_of_anything_is_failed_before_the_first_write_and_ambiguous_afte
                 "{name}"
             );
             assert_eq!(report.uncertain.is_some(), name.starts_with("write"));
-            assert!(!chain(&report.stopped.unwrap().1).contains("hunter22"));
+            assert!(!error_chain(&report.stopped.unwrap().1).contains("hunter22"));
         }
     }
 }
 
 #[test]
-fn what_nobody_agreed_to_opens_no_connection() {
-    type Runs = fn(&World, &Confirmation) -> Report;
-    let cases: [(Runs, Confirmation, Refusal); 5] = [
+fn unconfirmed_run_opens_no_connection() {
+    type Runs = fn(&FakeEnvironment, &Confirmation) -> Report;
+    let cases: [(Runs, Confirmation, RunError); 5] = [
         (
             run_apply,
             Confirmation {
                 binding: None,
                 ..confirmed()
             },
-            Refusal::Binding,
+            RunError::Binding,
         ),
         (
             run_apply,
@@ -261,7 +260,7 @@ fn what_nobody_agreed_to_opens_no_connection() {
                 checksum: Some("stale".into()),
                 ..confirmed()
             },
-            Refusal::Checksum,
+            RunError::Checksum,
         ),
         (
             run_apply,
@@ -269,7 +268,7 @@ fn what_nobody_agreed_to_opens_no_connection() {
                 checksum: None,
                 ..confirmed()
             },
-            Refusal::Checksum,
+            RunError::Checksum,
         ),
         (
             run_sync,
@@ -277,7 +276,7 @@ fn what_nobody_agreed_to_opens_no_connection() {
                 binding: Some("beta".into()),
                 ..confirmed()
             },
-            Refusal::Binding,
+            RunError::Binding,
         ),
         (
             run_sync,
@@ -285,44 +284,47 @@ fn what_nobody_agreed_to_opens_no_connection() {
                 write: false,
                 ..confirmed()
             },
-            Refusal::Unconfirmed,
+            RunError::Unconfirmed,
         ),
     ];
-    for (run, confirmation, refusal) in cases {
-        let world = World::default();
-        let report = run(&world, &confirmation);
+    for (run, confirmation, error) in cases {
+        let env = FakeEnvironment::default();
+        let report = run(&env, &confirmation);
         assert_eq!(report.outcome, Outcome::Failed);
-        assert_eq!(report.stopped, Some((Stage::Checks, refusal)));
-        assert!(world.log().is_empty());
+        assert_eq!(report.stopped, Some((RunPhase::Checks, error)));
+        assert!(env.log().is_empty());
     }
-    let world = World {
+    let env = FakeEnvironment {
         reserved: true,
-        ..World::default()
+        ..FakeEnvironment::default()
     };
-    let report = run_apply(&world, &confirmed());
-    assert_eq!(report.stopped, Some((Stage::Reserve, Refusal::Reserved)));
-    assert_eq!(world.log(), ["reserve"]);
+    let report = run_apply(&env, &confirmed());
+    assert_eq!(
+        report.stopped,
+        Some((RunPhase::Reserve, RunError::Reserved))
+    );
+    assert_eq!(env.log(), ["reserve"]);
 }
 
 #[test]
 fn another_schema_or_another_published_plan_is_not_written() {
-    let world = World {
+    let env = FakeEnvironment {
         other_schema: true,
-        ..World::default()
+        ..FakeEnvironment::default()
     };
-    let report = run_apply(&world, &confirmed());
-    assert_eq!(report.stopped, Some((Stage::Schema, Refusal::Schema)));
-    let world = World {
+    let report = run_apply(&env, &confirmed());
+    assert_eq!(report.stopped, Some((RunPhase::Schema, RunError::Schema)));
+    let env = FakeEnvironment {
         other_checksum: true,
-        ..World::default()
+        ..FakeEnvironment::default()
     };
-    let report = run_sync(&world, &confirmed());
-    assert_eq!(report.stopped, Some((Stage::Verify, Refusal::Checksum)));
-    assert!(!world.log().iter().any(|name| name.starts_with("write")));
+    let report = run_sync(&env, &confirmed());
+    assert_eq!(report.stopped, Some((RunPhase::Verify, RunError::Checksum)));
+    assert!(!env.log().iter().any(|name| name.starts_with("write")));
 }
 
 #[test]
-fn a_checksum_is_of_every_field() {
+fn checksum_covers_every_field() {
     let sums = [
         plan(),
         Plan {

@@ -4,87 +4,100 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Reply, Value};
+use rowlock_model::{DbError, QueryResult, Value};
 
-use super::{Activation, Invocation, Numbers, Stored, Within};
-use crate::database::InnoDb;
+use super::{Activation, CallerContext, Invocation, SavedCounters, StoredProgram};
+use crate::database::MySql;
 use crate::errors;
 use crate::exec::handler::Handler;
-use crate::lock::mdl::MetaMode;
-use crate::session::statement::{Halt, Parsed, metadata_halt};
-use crate::storage::journal::{Entry, Run};
+use crate::lock::mdl::MdlMode;
+use crate::session::statement::{Interrupt, ParsedStatement, mdl_error_to_interrupt};
+use crate::storage::journal::{JournalEntry, StatementJournal};
 use rowlock_sql_mysql_sqlite::catalog::Table;
-use rowlock_sql_mysql_sqlite::errors::sentence;
+use rowlock_sql_mysql_sqlite::errors::with_period;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::parse::ast::{Node, NodeKind, TableName};
-use rowlock_sql_mysql_sqlite::plan::program::{Event, Firing, Locals, ProgramKind};
+use rowlock_sql_mysql_sqlite::plan::program::{Event, Locals, ProgramKind, TriggerTiming};
 
-impl InnoDb {
+impl MySql {
     /// `CALL`, from its begin or from where it waited.
     pub(crate) fn call(
         &mut self,
         session: SessionId,
         (name, args): (&TableName, &[Node]),
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         values: &[Value],
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
-        if run.inner.is_none() {
-            let stored = self.procedure(name)?;
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
+        if journal.program.is_none() {
+            let stored = self.find_procedure(name)?;
             self.lock_program(session, &stored)?;
-            let arguments = self.arguments(session, &stored, args, parsed, values, run)?;
-            self.check_recursion(&stored, run)?;
-            let activation = self.activate(session, &stored, None, arguments, run);
-            run.inner = Some(Box::new(activation));
+            let arguments = self.eval_arguments(session, &stored, args, parsed, values, journal)?;
+            self.check_recursion(&stored, journal)?;
+            let activation = self.activate(session, &stored, None, arguments, journal);
+            journal.program = Some(Box::new(activation));
         }
-        let mut program = run.inner.take().expect("it was begun");
-        let result = self.proceed(session, &mut program);
-        if let Err(Halt::Wait(waiting)) = result {
-            run.inner = Some(program);
-            return Err(Halt::Wait(waiting));
+        let mut program = journal.program.take().expect("it was begun");
+        let result = self.run_program(session, &mut program);
+        if let Err(Interrupt::Wait(waiting)) = result {
+            journal.program = Some(program);
+            return Err(Interrupt::Wait(waiting));
         }
-        run.results.append(&mut program.results);
-        self.trace(&program, &result, run);
-        if self.store.flavour.is_mariadb() && run.within.is_none() {
+        journal.results.append(&mut program.results);
+        self.record_stack_trace(&program, &result, journal);
+        if self.store.flavor.is_mariadb() && journal.caller_context.is_none() {
             self.unlock_program(session, &program.stored);
         }
         result?;
         let directions = &program.stored.program.code.parameters;
         for (at, (direction, arg)) in directions.iter().zip(args).enumerate() {
-            if !direction.goes_out() {
+            if !direction.is_output() {
                 continue;
             }
             let value = program.values[at].clone();
-            match (&arg.kind, variable_of(arg, parsed)) {
-                (NodeKind::UserVariable(name), _) => self.store.set_variable(session, name, value),
-                (_, Some(variable)) => run.assigned.push((variable, value)),
+            match (&arg.kind, local_variable_index(arg, parsed)) {
+                (NodeKind::UserVariable(name), _) => {
+                    self.store.set_user_variable(session, name, value)
+                }
+                (_, Some(variable)) => journal.assigned.push((variable, value)),
                 _ => {}
             }
         }
         let affected = program.affected;
         self.store.session_mut(session).row_count = i64::try_from(affected).unwrap_or(i64::MAX);
-        Ok(Reply {
+        Ok(QueryResult {
             affected,
-            ..Reply::tag("CALL")
+            ..QueryResult::tag("CALL")
         })
     }
 
     /// Notes through which programs an error comes.
-    fn trace(&self, program: &Activation, result: &Result<(), Halt>, run: &mut Run) {
-        if result.is_err() && self.store.flavour.is_mariadb() {
-            run.traces = program.trace(&self.store.database);
+    fn record_stack_trace(
+        &self,
+        program: &Activation,
+        result: &Result<(), Interrupt>,
+        journal: &mut StatementJournal,
+    ) {
+        if result.is_err() && self.store.flavor.is_mariadb() {
+            journal.stack_trace = program.stack_trace(&self.store.database);
         }
     }
 
-    pub(crate) fn procedure(&mut self, name: &TableName) -> Result<Rc<Stored>, DbError> {
+    pub(crate) fn find_procedure(
+        &mut self,
+        name: &TableName,
+    ) -> Result<Rc<StoredProgram>, DbError> {
         self.store.reads_schema();
-        let home = &self.store.database;
-        let database = name.schema.as_ref().map_or(home, |schema| &schema.name);
+        let user_database = &self.store.database;
+        let database = name
+            .schema
+            .as_ref()
+            .map_or(user_database, |schema| &schema.name);
         let found = self
             .store
             .schema()
             .program(ProgramKind::Procedure, &name.name.name)
-            .filter(|_| database == home);
+            .filter(|_| database == user_database);
         found.cloned().ok_or_else(|| {
             let message = format!("PROCEDURE {database}.{} does not exist", name.name.name);
             errors::mysql(1305, "42000", message)
@@ -92,44 +105,48 @@ impl InnoDb {
     }
 
     /// Nobody drops a program that is used. On MariaDB that is over with the `CALL`.
-    fn lock_program(&mut self, session: SessionId, stored: &Stored) -> Result<(), Halt> {
+    fn lock_program(
+        &mut self,
+        session: SessionId,
+        stored: &StoredProgram,
+    ) -> Result<(), Interrupt> {
         let lock = super::define::lock_name(stored.program.kind(), &stored.program.name);
         let locked = self
             .store
-            .lock_metadata(session, &lock, MetaMode::SharedRead, false, true);
-        locked.map_err(metadata_halt)
+            .lock_metadata(session, &lock, MdlMode::SharedRead, false, true);
+        locked.map_err(mdl_error_to_interrupt)
     }
 
-    fn unlock_program(&mut self, session: SessionId, stored: &Stored) {
+    fn unlock_program(&mut self, session: SessionId, stored: &StoredProgram) {
         let lock = super::define::lock_name(stored.program.kind(), &stored.program.name);
         self.store.unlock_metadata(session, &lock, false);
     }
 
     /// The values of the variables at the begin: arguments, NULL for what only goes out.
-    fn arguments(
+    fn eval_arguments(
         &mut self,
         session: SessionId,
-        stored: &Stored,
+        stored: &StoredProgram,
         args: &[Node],
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         values: &[Value],
-        run: &mut Run,
-    ) -> Result<Vec<Value>, Halt> {
+        journal: &mut StatementJournal,
+    ) -> Result<Vec<Value>, Interrupt> {
         let program = &stored.program;
         let name = format!("{}.{}", self.store.database, program.name);
-        if args.len() != program.parameters() {
+        if args.len() != program.parameter_count() {
             let message = format!(
                 "Incorrect number of arguments for PROCEDURE {name}; expected {}, got {}",
-                program.parameters(),
+                program.parameter_count(),
                 args.len()
             );
             return Err(errors::mysql(1318, "42000", message).into());
         }
         let mut arguments = Vec::new();
         for (at, (direction, arg)) in program.code.parameters.iter().zip(args).enumerate() {
-            let is_variable =
-                matches!(arg.kind, NodeKind::UserVariable(_)) || variable_of(arg, parsed).is_some();
-            if direction.goes_out() && !is_variable {
+            let is_variable = matches!(arg.kind, NodeKind::UserVariable(_))
+                || local_variable_index(arg, parsed).is_some();
+            if direction.is_output() && !is_variable {
                 let message = format!(
                     "OUT or INOUT argument {} for routine {name} is not a variable or NEW \
                      pseudo-variable in BEFORE trigger",
@@ -138,25 +155,29 @@ impl InnoDb {
                 return Err(errors::mysql(1414, "42000", message).into());
             }
             arguments.push(match direction {
-                rowlock_sql_mysql_sqlite::plan::program::Direction::Out => Value::Null,
+                rowlock_sql_mysql_sqlite::plan::program::ParameterMode::Out => Value::Null,
                 _ => {
-                    let value = self.scalar(session, arg, parsed, values, run)?;
-                    self.converted(session, &program.variables[at], value)?
+                    let value = self.eval_scalar(session, arg, parsed, values, journal)?;
+                    self.convert_to_variable(session, &program.variables[at], value)?
                 }
             });
         }
-        if run.within.is_none() {
-            self.after_expressions(session, run);
+        if journal.caller_context.is_none() {
+            self.finish_expressions(session, journal);
         }
         Ok(arguments)
     }
 
     /// Procedures do not call themselves, not even over others (`max_sp_recursion_depth` is 0); functions
     /// and triggers never do.
-    fn check_recursion(&self, stored: &Stored, run: &Run) -> Result<(), DbError> {
+    fn check_recursion(
+        &self,
+        stored: &StoredProgram,
+        journal: &StatementJournal,
+    ) -> Result<(), DbError> {
         let program = &stored.program;
         let own = (program.kind(), Arc::clone(&program.name));
-        if !run.callers.contains(&own) {
+        if !journal.callers.contains(&own) {
             return Ok(());
         }
         if program.kind() == ProgramKind::Procedure {
@@ -168,7 +189,7 @@ impl InnoDb {
             return Err(errors::mysql(1456, "HY000", message));
         }
         let message = "Recursive stored functions and triggers are not allowed";
-        let message = sentence(self.store.flavour.dialect(), message);
+        let message = with_period(self.store.flavor.dialect(), message);
         Err(errors::mysql(1424, "HY000", message))
     }
 
@@ -176,21 +197,22 @@ impl InnoDb {
     fn activate(
         &self,
         session: SessionId,
-        stored: &Rc<Stored>,
+        stored: &Rc<StoredProgram>,
         table: Option<Arc<Table>>,
         values: Vec<Value>,
-        caller: &Run,
+        caller: &StatementJournal,
     ) -> Activation {
         let program = &stored.program;
         let locals = Rc::new(Locals {
             program: Arc::clone(program),
             table,
         });
-        let mut run = Run::new(self.store.now_unrecorded());
-        run.within.clone_from(&caller.within);
-        run.locals = Some(Rc::clone(&locals));
-        run.callers.clone_from(&caller.callers);
-        run.callers
+        let mut journal = StatementJournal::new(self.store.now_unrecorded());
+        journal.caller_context.clone_from(&caller.caller_context);
+        journal.locals = Some(Rc::clone(&locals));
+        journal.callers.clone_from(&caller.callers);
+        journal
+            .callers
             .push((program.kind(), Arc::clone(&program.name)));
         let values = match program.kind() {
             ProgramKind::Trigger => {
@@ -208,15 +230,15 @@ impl InnoDb {
             stored: Rc::clone(stored),
             locals,
             values,
-            at: 0,
+            pc: 0,
             steps: 0,
-            cursors: vec![None; program.code.cursors],
-            handling: Vec::new(),
-            run,
+            cursors: vec![None; program.code.cursor_count],
+            active_handlers: Vec::new(),
+            journal,
             results: Vec::new(),
             affected: 0,
             returned: None,
-            numbers: Numbers {
+            saved_counters: SavedCounters {
                 last_insert_id: state.last_insert_id,
                 row_count: state.row_count,
                 found_rows: state.found_rows,
@@ -229,52 +251,64 @@ impl InnoDb {
         &mut self,
         session: SessionId,
         invocation: Invocation,
-        within: Within,
-        run: &mut Run,
+        context: CallerContext,
+        journal: &mut StatementJournal,
     ) -> Result<(), DbError> {
         let Invocation {
             stored,
             table,
             values,
         } = invocation;
-        self.check_recursion(&stored, run)?;
+        self.check_recursion(&stored, journal)?;
         let program = &stored.program;
         let mut converted = Vec::with_capacity(values.len());
         for (at, value) in values.into_iter().enumerate() {
             converted.push(match program.kind() {
-                ProgramKind::Function => self.converted(session, &program.variables[at], value)?,
+                ProgramKind::Function => {
+                    self.convert_to_variable(session, &program.variables[at], value)?
+                }
                 _ => value,
             });
         }
-        let mut activation = self.activate(session, &stored, table, converted, run);
-        activation.run.within = Some(Rc::new(match run.within.as_deref() {
-            None => within,
-            // The statement around all of them decides how is read.
-            Some(outer) => Within {
-                tables: outer.tables.iter().chain(&within.tables).cloned().collect(),
-                ..outer.clone()
-            },
-        }));
-        run.inner = Some(Box::new(activation));
+        let mut activation = self.activate(session, &stored, table, converted, journal);
+        activation.journal.caller_context =
+            Some(Rc::new(match journal.caller_context.as_deref() {
+                None => context,
+                // The statement around all of them decides how is read.
+                Some(outer) => CallerContext {
+                    tables: outer
+                        .tables
+                        .iter()
+                        .chain(&context.tables)
+                        .cloned()
+                        .collect(),
+                    ..outer.clone()
+                },
+            }));
+        journal.program = Some(Box::new(activation));
         Ok(())
     }
 
     /// Runs the program that a statement needs to its end, and gives the statement its value.
-    pub(crate) fn finish_program(&mut self, session: SessionId, run: &mut Run) -> Result<(), Halt> {
-        let mut program = run.inner.take().expect("there is one");
-        let result = self.proceed(session, &mut program);
-        if let Err(Halt::Wait(waiting)) = result {
-            run.inner = Some(program);
-            return Err(Halt::Wait(waiting));
+    pub(crate) fn finish_program(
+        &mut self,
+        session: SessionId,
+        journal: &mut StatementJournal,
+    ) -> Result<(), Interrupt> {
+        let mut program = journal.program.take().expect("there is one");
+        let result = self.run_program(session, &mut program);
+        if let Err(Interrupt::Wait(waiting)) = result {
+            journal.program = Some(program);
+            return Err(Interrupt::Wait(waiting));
         }
-        self.trace(&program, &result, run);
+        self.record_stack_trace(&program, &result, journal);
         let state = self.store.session_mut(session);
-        state.last_insert_id = program.numbers.last_insert_id;
-        state.row_count = program.numbers.row_count;
-        state.found_rows = program.numbers.found_rows;
+        state.last_insert_id = program.saved_counters.last_insert_id;
+        state.row_count = program.saved_counters.row_count;
+        state.found_rows = program.saved_counters.found_rows;
         result?;
-        run.affected_inside += program.affected;
-        run.returned = Some(match program.returned {
+        journal.affected_by_programs += program.affected;
+        journal.returned = Some(match program.returned {
             Some(value) => vec![value],
             None => {
                 let new = program
@@ -283,13 +317,13 @@ impl InnoDb {
                 program.values.split_off(new)
             }
         });
-        run.again();
+        journal.rewind_after_program();
         Ok(())
     }
 }
 
 /// The variable of the program around that an argument is.
-fn variable_of(arg: &Node, parsed: &Parsed) -> Option<usize> {
+fn local_variable_index(arg: &Node, parsed: &ParsedStatement) -> Option<usize> {
     let NodeKind::Name(names) = &arg.kind else {
         return None;
     };
@@ -301,24 +335,24 @@ fn variable_of(arg: &Node, parsed: &Parsed) -> Option<usize> {
 
 impl Handler<'_> {
     /// The value of a program, which runs if it has not run yet.
-    fn program(
+    fn program_result(
         &mut self,
         invocation: impl FnOnce(&mut Self) -> Invocation,
     ) -> Result<Vec<Value>, Stop> {
-        let entry = match self.run.replay() {
+        let entry = match self.journal.replay() {
             Some(entry) => entry,
             None => {
-                let Some(values) = self.run.returned.take() else {
+                let Some(values) = self.journal.returned.take() else {
                     self.invocation = Some(invocation(self));
                     return Err(Stop::Wait);
                 };
-                let entry = Entry::Rows(vec![values.into()]);
-                self.run.record(entry.clone());
+                let entry = JournalEntry::Rows(vec![values.into()]);
+                self.journal.record(entry.clone());
                 entry
             }
         };
         match entry {
-            Entry::Rows(rows) => Ok(rows.first().map_or_else(Vec::new, |row| row.to_vec())),
+            JournalEntry::Rows(rows) => Ok(rows.first().map_or_else(Vec::new, |row| row.to_vec())),
             other => panic!("the journal has {other:?} where a program ran"),
         }
     }
@@ -331,7 +365,7 @@ impl Handler<'_> {
             let message = format!("FUNCTION {database}.{name} does not exist");
             return Err(errors::mysql(1305, "42000", message).into());
         };
-        let values = self.program(|_| Invocation {
+        let values = self.program_result(|_| Invocation {
             stored,
             table: None,
             values: args.to_vec(),
@@ -343,7 +377,7 @@ impl Handler<'_> {
     pub(crate) fn fire_triggers(
         &mut self,
         table: &Arc<Table>,
-        firing: Firing,
+        firing: TriggerTiming,
         old: Option<&[Value]>,
         new: Option<&[Value]>,
     ) -> Result<Option<Vec<Value>>, Stop> {
@@ -366,7 +400,7 @@ impl Handler<'_> {
         }
         for stored in triggers {
             let values = old.iter().chain(&new).cloned().collect();
-            new = self.program(|_| Invocation {
+            new = self.program_result(|_| Invocation {
                 stored,
                 table: Some(Arc::clone(table)),
                 values,

@@ -1,27 +1,27 @@
 //! `SIGNAL`, `RESIGNAL`, `GET DIAGNOSTICS`.
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Reply, Value};
+use rowlock_model::{DbError, QueryResult, Value};
 
-use crate::database::InnoDb;
+use crate::database::MySql;
 use crate::errors;
-use crate::session::statement::{Halt, Parsed, notices};
-use crate::storage::journal::Run;
+use crate::session::statement::{Interrupt, ParsedStatement, notices};
+use crate::storage::journal::StatementJournal;
 use rowlock_sql_mysql_sqlite::parse::ast::Node;
-use rowlock_sql_mysql_sqlite::plan::program::{Diagnosis, Into, Signal};
+use rowlock_sql_mysql_sqlite::plan::program::{DiagnosticsItem, IntoTarget, Signal};
 
-impl InnoDb {
+impl MySql {
     /// `SIGNAL`, `RESIGNAL`: an error, or a warning.
     pub(crate) fn signal(
         &mut self,
         session: SessionId,
         signal: &Signal,
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
-        let handled = run.handled.clone();
-        let before = match (signal.again, handled) {
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
+        let handled = journal.handled_error.clone();
+        let before = match (signal.is_resignal, handled) {
             (true, None) => {
                 let message = "RESIGNAL when handler not active";
                 return Err(errors::mysql(1645, "0K000", message).into());
@@ -34,33 +34,33 @@ impl InnoDb {
             (None, Some(before)) => before.sqlstate().to_owned(),
             (None, None) => "45000".to_owned(),
         };
-        let (usual_number, usual) = match state.get(..2) {
+        let (default_number, default) = match state.get(..2) {
             Some("01") => (1642, "Unhandled user-defined warning condition"),
             Some("02") => (1643, "Unhandled user-defined not found condition"),
             _ => (1644, "Unhandled user-defined exception condition"),
         };
         let kept = before.as_ref().filter(|_| signal.state.is_none());
-        let mut item = |node: &Option<Node>, usual: Value| match node {
-            Some(node) => self.scalar(session, node, parsed, args, run),
-            None => Ok(usual),
+        let mut item = |node: &Option<Node>, default: Value| match node {
+            Some(node) => self.eval_scalar(session, node, parsed, args, journal),
+            None => Ok(default),
         };
         let number = kept
             .and_then(|e| e.code.parse().ok())
-            .unwrap_or(usual_number);
+            .unwrap_or(default_number);
         let number = item(&signal.number, Value::Int(number))?;
-        let message = before.as_ref().map_or(usual, |e| &*e.message);
+        let message = before.as_ref().map_or(default, |e| &*e.message);
         let message = item(&signal.message, Value::text(message))?;
         let number = number.as_int().and_then(|n| u16::try_from(n).ok());
         let Some(number) = number.filter(|n| *n > 0) else {
             let message = "Variable 'MYSQL_ERRNO' can't be set to the value of '0'";
             return Err(errors::mysql(1231, "42000", message).into());
         };
-        let message: String = errors::shown(&message).chars().take(128).collect();
+        let message: String = errors::display_value(&message).chars().take(128).collect();
         if state.starts_with("01") {
-            run.warnings.push((number, message));
-            return Ok(Reply {
-                notices: notices(run),
-                ..Reply::tag("SIGNAL")
+            journal.warnings.push((number, message));
+            return Ok(QueryResult {
+                notices: notices(journal),
+                ..QueryResult::tag("SIGNAL")
             });
         }
         Err(errors::mysql(number, &state, message).into())
@@ -70,13 +70,15 @@ impl InnoDb {
     pub(crate) fn get_diagnostics(
         &mut self,
         session: SessionId,
-        (condition, items): (Option<&Node>, &[Diagnosis]),
-        parsed: &Parsed,
+        (condition, items): (Option<&Node>, &[DiagnosticsItem]),
+        parsed: &ParsedStatement,
         args: &[Value],
-        run: &mut Run,
-    ) -> Result<Reply, Halt> {
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
         let number = match condition {
-            Some(node) => self.scalar(session, node, parsed, args, run)?.as_int(),
+            Some(node) => self
+                .eval_scalar(session, node, parsed, args, journal)?
+                .as_int(),
             None => None,
         };
         let state = self.store.session(session);
@@ -85,11 +87,12 @@ impl InnoDb {
         let found = number.and_then(|n| usize::try_from(n - 1).ok());
         let found = found.and_then(|at| diagnostics.get(at));
         if condition.is_some() && found.is_none() {
-            run.warnings
+            journal
+                .warnings
                 .push((1758, "Invalid condition number".to_owned()));
-            return Ok(Reply::tag("GET"));
+            return Ok(QueryResult::tag("GET"));
         }
-        for Diagnosis { to, item } in items {
+        for DiagnosticsItem { target: to, item } in items {
             let value = match (item.as_str(), found) {
                 ("NUMBER", None) => Value::Int(diagnostics.len() as i64),
                 ("ROW_COUNT", None) => Value::Int(row_count),
@@ -97,15 +100,15 @@ impl InnoDb {
                 ("MYSQL_ERRNO", Some(own)) => Value::Int(i64::from(own.code)),
                 ("RETURNED_SQLSTATE", Some(own)) => Value::Text(own.state.clone()),
                 _ => {
-                    let what = format!("the item {item} of GET DIAGNOSTICS");
-                    return Err(DbError::unsupported(what, Some(parsed.tree.offset)).into());
+                    let feature = format!("the item {item} of GET DIAGNOSTICS");
+                    return Err(DbError::unsupported(feature, Some(parsed.tree.offset)).into());
                 }
             };
             match to {
-                Into::User(name) => self.store.set_variable(session, name, value),
-                Into::Variable(variable) => run.assigned.push((*variable, value)),
+                IntoTarget::User(name) => self.store.set_user_variable(session, name, value),
+                IntoTarget::Variable(variable) => journal.assigned.push((*variable, value)),
             }
         }
-        Ok(Reply::tag("GET"))
+        Ok(QueryResult::tag("GET"))
     }
 }

@@ -6,36 +6,36 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
-use super::Stored;
-use crate::database::InnoDb;
+use super::StoredProgram;
+use crate::database::MySql;
 use crate::errors;
-use crate::lock::mdl::{self, MetaMode};
-use crate::session::statement::Planned;
+use crate::lock::mdl::{self, MdlMode};
+use crate::session::statement::PlannedStatement;
 use crate::session::variables;
-use crate::storage::catalog::Names;
+use crate::storage::catalog::NameResolver;
 use rowlock_engine::stamp;
 use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
 use rowlock_sql_mysql_sqlite::parse::ast::{Control, Node, SetItem, Statement};
 use rowlock_sql_mysql_sqlite::plan::program::{
-    Event, Firing, Instruction, Locals, Program, ProgramKind,
+    Event, Instruction, Locals, Program, ProgramKind, TriggerTiming,
 };
 use rowlock_sql_mysql_sqlite::plan::{Plan, PlanKind, TableUse};
-use rowlock_sql_mysql_sqlite::{lower, lower_scalar};
+use rowlock_sql_mysql_sqlite::{bind, bind_scalar};
 
 /// The name of the metadata lock of a program.
 pub(crate) fn lock_name(kind: ProgramKind, name: &str) -> Arc<str> {
-    mdl::of_kind(kind.name(), &name.to_lowercase())
+    mdl::object_lock_name(kind.name(), &name.to_lowercase())
 }
 
 /// Tables that programs use, each once and as strongly as the strongest use.
 #[derive(Debug, Default)]
-struct Used {
-    tables: Vec<(Arc<str>, MetaMode)>,
+struct PrelockSet {
+    tables: Vec<(Arc<str>, MdlMode)>,
     programs: Vec<(ProgramKind, Arc<str>)>,
 }
 
-impl Used {
-    fn lock(&mut self, name: &Arc<str>, mode: MetaMode) {
+impl PrelockSet {
+    fn lock(&mut self, name: &Arc<str>, mode: MdlMode) {
         match self.tables.iter_mut().find(|(own, _)| own == name) {
             Some((_, held)) => *held = (*held).max(mode),
             None => self.tables.push((Arc::clone(name), mode)),
@@ -43,7 +43,7 @@ impl Used {
     }
 }
 
-impl InnoDb {
+impl MySql {
     /// `CREATE PROCEDURE` and the like.
     pub(crate) fn create_program(
         &mut self,
@@ -54,9 +54,9 @@ impl InnoDb {
     ) -> Result<(), DbError> {
         let kind = program.kind();
         if self.store.schema().program(kind, &program.name).is_some() {
-            let flavour = self.store.flavour;
+            let flavor = self.store.flavor;
             let (code, message) = match kind {
-                ProgramKind::Trigger if !flavour.is_mariadb() => {
+                ProgramKind::Trigger if !flavor.is_mariadb() => {
                     (1359, "Trigger already exists".to_owned())
                 }
                 ProgramKind::Trigger => {
@@ -77,13 +77,18 @@ impl InnoDb {
             return Err(errors::mysql(code, state, message));
         }
         self.check_variables(session, program)?;
-        let place = match program.code.on.as_ref().and_then(|on| on.order.as_ref()) {
+        let position = match program
+            .code
+            .trigger
+            .as_ref()
+            .and_then(|on| on.order.as_ref())
+        {
             None => None,
             Some((follows, other)) => {
-                let same = |stored: &Rc<Stored>| {
+                let same = |stored: &Rc<StoredProgram>| {
                     stored.program.name == other.name
                         && stored.program.table == program.table
-                        && stored.program.firing() == program.firing()
+                        && stored.program.timing() == program.timing()
                 };
                 let found = self.store.schema().programs().position(same);
                 let Some(at) = found else {
@@ -98,8 +103,8 @@ impl InnoDb {
             }
         };
         let stamp = stamp::fresh();
-        let stored = Rc::new(Stored::new(Arc::clone(program)));
-        self.store.schema_mut().put_program(stored, place, stamp);
+        let stored = Rc::new(StoredProgram::new(Arc::clone(program)));
+        self.store.schema_mut().put_program(stored, position, stamp);
         Ok(())
     }
 
@@ -157,122 +162,127 @@ impl InnoDb {
 
     /// What the triggers and functions of a statement need is locked before it begins, whether they come to
     /// use it or not.
-    pub(crate) fn locks_of_programs(
+    pub(crate) fn program_locks(
         &self,
         session: SessionId,
         plan: &Plan,
-    ) -> Vec<(Arc<str>, MetaMode)> {
-        let mut used = Used::default();
-        self.programs_of(session, plan, &mut used);
-        used.tables
+    ) -> Vec<(Arc<str>, MdlMode)> {
+        let mut prelocks = PrelockSet::default();
+        self.collect_plan_locks(session, plan, &mut prelocks);
+        prelocks.tables
     }
 
     /// What functions need, beginning with themselves.
-    pub(crate) fn locks_of_functions(
+    pub(crate) fn function_locks(
         &self,
         session: SessionId,
         functions: &[Arc<Program>],
-    ) -> Vec<(Arc<str>, MetaMode)> {
-        let mut used = Used::default();
+    ) -> Vec<(Arc<str>, MdlMode)> {
+        let mut prelocks = PrelockSet::default();
         for function in functions {
-            self.tables_of_program(session, ProgramKind::Function, &function.name, &mut used);
+            self.collect_program_locks(
+                session,
+                ProgramKind::Function,
+                &function.name,
+                &mut prelocks,
+            );
         }
-        used.tables
+        prelocks.tables
     }
 
     /// The tables that the triggers of a table use, whatever is changed.
-    pub(crate) fn locks_of_triggers(
+    pub(crate) fn trigger_locks(
         &self,
         session: SessionId,
         table: &str,
-    ) -> Vec<(Arc<str>, MetaMode)> {
-        let mut used = Used::default();
+    ) -> Vec<(Arc<str>, MdlMode)> {
+        let mut prelocks = PrelockSet::default();
         let own = self.store.schema().programs();
         let own = own.filter(|stored| stored.program.table.as_deref() == Some(table));
         for trigger in own {
             let name = Arc::clone(&trigger.program.name);
-            self.tables_of_program(session, ProgramKind::Trigger, &name, &mut used);
+            self.collect_program_locks(session, ProgramKind::Trigger, &name, &mut prelocks);
         }
-        used.tables
+        prelocks.tables
     }
 
-    fn programs_of(&self, session: SessionId, plan: &Plan, used: &mut Used) {
+    fn collect_plan_locks(&self, session: SessionId, plan: &Plan, prelocks: &mut PrelockSet) {
         for function in &plan.functions {
-            self.tables_of_program(session, ProgramKind::Function, &function.name, used);
+            self.collect_program_locks(session, ProgramKind::Function, &function.name, prelocks);
         }
-        for (table, what) in &plan.tables {
-            if *what != TableUse::Write || table.temporary {
+        for (table, table_use) in &plan.tables {
+            if *table_use != TableUse::Write || table.temporary {
                 continue;
             }
-            for event in events(plan) {
+            for event in trigger_events(plan) {
                 for before in [true, false] {
-                    let firing = Firing { before, event };
+                    let firing = TriggerTiming { before, event };
                     for trigger in self.store.schema().triggers(&table.name, firing) {
                         let name = Arc::clone(&trigger.program.name);
-                        self.tables_of_program(session, ProgramKind::Trigger, &name, used);
+                        self.collect_program_locks(session, ProgramKind::Trigger, &name, prelocks);
                     }
                 }
             }
         }
     }
 
-    fn tables_of_program(
+    fn collect_program_locks(
         &self,
         session: SessionId,
         kind: ProgramKind,
         name: &Arc<str>,
-        used: &mut Used,
+        prelocks: &mut PrelockSet,
     ) {
         let own = (kind, Arc::clone(name));
         let Some(stored) = self.store.schema().program(kind, name) else {
             return;
         };
-        if used.programs.contains(&own) {
+        if prelocks.programs.contains(&own) {
             return;
         }
-        used.programs.push(own);
+        prelocks.programs.push(own);
         if kind != ProgramKind::Trigger {
-            used.lock(&lock_name(kind, name), MetaMode::SharedRead);
+            prelocks.lock(&lock_name(kind, name), MdlMode::SharedRead);
         }
         let table = stored.program.table.as_ref();
         let table = table.and_then(|table| self.store.schema().table(table));
         let locals = Locals {
             program: Arc::clone(&stored.program),
-            table: table.map(|shape| Arc::clone(&shape.table)),
+            table: table.map(|layout| Arc::clone(&layout.table)),
         };
-        let names = Names {
+        let names = NameResolver {
             locals: Some(&locals),
-            ..self.names(session)
+            ..self.name_resolver(session)
         };
         for parsed in stored.statements.iter().flatten() {
             // What cannot be planned fails when it runs, if it ever does.
             match &parsed.tree.tree {
                 Statement::Control(Control::Call { name, .. }) => {
                     let kind = ProgramKind::Procedure;
-                    self.tables_of_program(session, kind, &name.name.name, used);
+                    self.collect_program_locks(session, kind, &name.name.name, prelocks);
                 }
                 Statement::Control(control) => {
                     for node in expressions(control) {
-                        let Ok(scalar) = lower_scalar(node, &parsed.tree, &names, &[]) else {
+                        let Ok(scalar) = bind_scalar(node, &parsed.tree, &names, &[]) else {
                             continue;
                         };
                         for (table, _) in scalar.tables.iter().filter(|(t, _)| !t.temporary) {
-                            used.lock(&table.name, MetaMode::SharedRead);
+                            prelocks.lock(&table.name, MdlMode::SharedRead);
                         }
                         for function in &scalar.functions {
                             let kind = ProgramKind::Function;
-                            self.tables_of_program(session, kind, &function.name, used);
+                            self.collect_program_locks(session, kind, &function.name, prelocks);
                         }
                     }
                 }
                 _ => {
-                    let Ok(plan) = lower(&parsed.tree, &names, &[]) else {
+                    let Ok(plan) = bind(&parsed.tree, &names, &[]) else {
                         continue;
                     };
-                    self.programs_of(session, &plan, used);
-                    let planned = Planned::new(plan, self.store.flavour.dialect());
+                    self.collect_plan_locks(session, &plan, prelocks);
+                    let planned = PlannedStatement::new(plan, self.store.flavor.dialect());
                     for (table, mode) in &planned.locks {
-                        used.lock(table, *mode);
+                        prelocks.lock(table, *mode);
                     }
                 }
             }
@@ -295,7 +305,7 @@ fn expressions(control: &Control) -> Vec<&Node> {
 }
 
 /// The changes that a statement may make to a row of its target.
-pub(crate) fn events(plan: &Plan) -> Vec<Event> {
+pub(crate) fn trigger_events(plan: &Plan) -> Vec<Event> {
     match &plan.kind {
         PlanKind::Insert(insert) => {
             let mut events = vec![Event::Insert];

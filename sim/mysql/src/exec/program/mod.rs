@@ -17,31 +17,31 @@ mod condition;
 mod define;
 mod step;
 
-pub(crate) use define::{events, lock_name};
+pub(crate) use define::{lock_name, trigger_events};
 
 use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Reply, Row, Value};
+use rowlock_model::{DbError, QueryResult, Row, Value};
 
-use crate::session::statement::Parsed;
-use crate::storage::journal::Run;
+use crate::session::statement::ParsedStatement;
+use crate::storage::journal::StatementJournal;
 use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::plan::program::{Instruction, Locals, Program, ProgramKind};
 
 /// A stored program, with the plans of its statements.
 #[derive(Debug)]
-pub struct Stored {
+pub struct StoredProgram {
     /// It.
     pub program: Arc<Program>,
     /// The statement or expression of each instruction that has one.
-    statements: Vec<Option<Rc<Parsed>>>,
+    statements: Vec<Option<Rc<ParsedStatement>>>,
 }
 
-impl Stored {
+impl StoredProgram {
     /// A program that nobody has run.
-    pub fn new(program: Arc<Program>) -> Stored {
+    pub fn new(program: Arc<Program>) -> StoredProgram {
         let own = |instruction: &Instruction| {
             let parsed = match instruction {
                 Instruction::Statement(parsed)
@@ -49,19 +49,19 @@ impl Stored {
                 | Instruction::SetNew(_, parsed)
                 | Instruction::Open(_, parsed)
                 | Instruction::Return(parsed) => parsed,
-                Instruction::Unless { condition, .. } => condition,
+                Instruction::JumpUnless { condition, .. } => condition,
                 Instruction::Jump(_)
-                | Instruction::Declare(_)
+                | Instruction::DeclareCursor(_)
                 | Instruction::Fetch(..)
                 | Instruction::Close(_)
-                | Instruction::Handled
+                | Instruction::HandlerReturn
                 | Instruction::CaseNotFound
-                | Instruction::Refuse(_) => return None,
+                | Instruction::Unsupported(_) => return None,
             };
-            Some(Rc::new(Parsed::new((**parsed).clone())))
+            Some(Rc::new(ParsedStatement::new((**parsed).clone())))
         };
         let statements = program.code.instructions.iter().map(own).collect();
-        Stored {
+        StoredProgram {
             program,
             statements,
         }
@@ -70,11 +70,11 @@ impl Stored {
 
 /// The statement around a program that is a part of it, as a trigger or function is.
 #[derive(Clone, Debug)]
-pub struct Within {
+pub struct CallerContext {
     /// It locks what it reads in shared mode.
-    pub shares: bool,
+    pub takes_shared_locks: bool,
     /// It is a plain query that is a transaction of its own.
-    pub alone: bool,
+    pub is_autocommit_query: bool,
     /// The tables that it uses: its programs may not change them.
     pub tables: Vec<Arc<str>>,
     /// The tables that its programs change: they lock what they read of them as if they changed it, unless a
@@ -86,22 +86,22 @@ pub struct Within {
 
 /// An open cursor.
 #[derive(Clone, Debug)]
-struct Opened {
+struct OpenCursor {
     rows: Arc<[Row]>,
-    at: usize,
+    position: usize,
 }
 
 /// A handler at work.
 #[derive(Clone, Debug)]
-struct Handling {
+struct ActiveHandler {
     /// Where the program goes on afterwards.
-    back: usize,
+    resume_at: usize,
     error: DbError,
 }
 
 /// What a session knows of its last statement, and is to know again after a trigger or function.
 #[derive(Clone, Copy, Debug)]
-struct Numbers {
+struct SavedCounters {
     last_insert_id: i64,
     row_count: i64,
     found_rows: i64,
@@ -110,25 +110,25 @@ struct Numbers {
 /// A program in flight.
 #[derive(Clone, Debug)]
 pub struct Activation {
-    stored: Rc<Stored>,
+    stored: Rc<StoredProgram>,
     locals: Rc<Locals>,
     /// Its variables; in a trigger the old and the new row behind them.
     values: Vec<Value>,
     /// The next instruction.
-    at: usize,
+    pc: usize,
     /// How many instructions it has carried out.
     steps: u32,
-    cursors: Vec<Option<Opened>>,
-    handling: Vec<Handling>,
+    cursors: Vec<Option<OpenCursor>>,
+    active_handlers: Vec<ActiveHandler>,
     /// The journal of its statement.
-    pub run: Run,
+    pub journal: StatementJournal,
     /// What its statements answered to the client.
-    results: Vec<Reply>,
+    results: Vec<QueryResult>,
     /// Rows affected, as `CALL` reports them.
     affected: u64,
     /// The value of a function.
     returned: Option<Value>,
-    numbers: Numbers,
+    saved_counters: SavedCounters,
 }
 
 impl Activation {
@@ -137,11 +137,11 @@ impl Activation {
     }
 
     /// Where an error came from, as MariaDB notes it for each program that it passes.
-    fn trace(&self, database: &str) -> Vec<String> {
+    fn stack_trace(&self, database: &str) -> Vec<String> {
         let program = &self.stored.program;
-        let line = program.code.line(self.at);
+        let line = program.code.line(self.pc);
         let own = format!("At line {line} in {database}.{}", program.name);
-        let inner = self.run.traces.iter().cloned();
+        let inner = self.journal.stack_trace.iter().cloned();
         inner.chain([own]).collect()
     }
 
@@ -150,26 +150,26 @@ impl Activation {
         self.stored.program.name.hash(digest);
         self.kind().hash(digest);
         self.values.hash(digest);
-        self.at.hash(digest);
+        self.pc.hash(digest);
         for cursor in &self.cursors {
             match cursor {
                 None => digest.word(0),
-                Some(open) => (&open.rows, open.at).hash(digest),
+                Some(open) => (&open.rows, open.position).hash(digest),
             }
         }
-        for handling in &self.handling {
-            (handling.back, &handling.error.code).hash(digest);
+        for handler in &self.active_handlers {
+            (handler.resume_at, &handler.error.code).hash(digest);
         }
         self.results.hash(digest);
         self.affected.hash(digest);
-        self.run.digest(digest);
+        self.journal.digest(digest);
     }
 }
 
 /// A program that a statement needs before it can go on.
 #[derive(Debug)]
 pub struct Invocation {
-    stored: Rc<Stored>,
+    stored: Rc<StoredProgram>,
     table: Option<Arc<rowlock_sql_mysql_sqlite::catalog::Table>>,
     /// The arguments, or the old and the new row.
     values: Vec<Value>,

@@ -4,51 +4,51 @@ use std::cmp::Reverse;
 use std::rc::Rc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, ErrorClass, Reply, Value};
+use rowlock_model::{DbError, ErrorClass, QueryResult, Value};
 
-use super::{Activation, Handling, Opened};
-use crate::database::InnoDb;
+use super::{Activation, ActiveHandler, OpenCursor};
+use crate::database::MySql;
 use crate::errors;
-use crate::session::statement::Halt;
-use crate::storage::journal::Run;
+use crate::session::statement::Interrupt;
+use crate::storage::journal::StatementJournal;
 use rowlock_sql_mysql_sqlite::catalog::Column;
 use rowlock_sql_mysql_sqlite::errors::with_full_name;
-use rowlock_sql_mysql_sqlite::exec::assign::store;
-use rowlock_sql_mysql_sqlite::plan::program::{Instruction, Into, ProgramKind, TriggerRow};
+use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
+use rowlock_sql_mysql_sqlite::plan::program::{Instruction, IntoTarget, ProgramKind, TriggerRow};
 use rowlock_sql_mysql_sqlite::value::truth;
 
 /// How many instructions a program may carry out. On a server a loop without an end runs until it is killed.
 const STEPS_MAX: u32 = 1_000_000;
 
-impl InnoDb {
+impl MySql {
     /// Runs a program to its end, or until it waits.
-    pub(super) fn proceed(
+    pub(super) fn run_program(
         &mut self,
         session: SessionId,
         program: &mut Activation,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), Interrupt> {
         let stored = Rc::clone(&program.stored);
         let code = &stored.program.code;
-        while let Some(instruction) = code.instructions.get(program.at) {
-            match self.instruction(session, program, instruction) {
+        while let Some(instruction) = code.instructions.get(program.pc) {
+            match self.execute_instruction(session, program, instruction) {
                 Ok(next) => {
-                    self.diagnose(session, &program.run, None);
-                    match program.warning() {
+                    self.update_diagnostics(session, &program.journal, None);
+                    match program.handled_warning() {
                         Some((warning, handler)) => program.begin_handler(handler, warning, next),
-                        None => program.at = next,
+                        None => program.pc = next,
                     }
                 }
-                Err(Halt::Wait(waiting)) => return Err(Halt::Wait(waiting)),
-                Err(Halt::Error(error)) => {
-                    let Some(handler) = program.handler(&error) else {
-                        return Err(Halt::Error(error));
+                Err(Interrupt::Wait(waiting)) => return Err(Interrupt::Wait(waiting)),
+                Err(Interrupt::Error(error)) => {
+                    let Some(handler) = program.find_handler(&error) else {
+                        return Err(Interrupt::Error(error));
                     };
-                    self.diagnose(session, &program.run, Some(&error));
-                    let back = continuation(instruction, program.at);
-                    program.begin_handler(handler, *error, back);
+                    self.update_diagnostics(session, &program.journal, Some(&error));
+                    let resume_at = continuation(instruction, program.pc);
+                    program.begin_handler(handler, *error, resume_at);
                 }
             }
-            program.run = self.next_run(&program.run);
+            program.journal = self.next_journal(&program.journal);
             program.steps += 1;
             if program.steps > STEPS_MAX {
                 let what = format!("a program of more than {STEPS_MAX} steps");
@@ -63,26 +63,28 @@ impl InnoDb {
     }
 
     /// The journal of the statement after this one.
-    fn next_run(&self, last: &Run) -> Run {
-        let mut run = Run::new(self.store.now_unrecorded());
-        run.within.clone_from(&last.within);
-        run.locals.clone_from(&last.locals);
-        run.callers.clone_from(&last.callers);
-        run
+    fn next_journal(&self, last: &StatementJournal) -> StatementJournal {
+        let mut journal = StatementJournal::new(self.store.now_unrecorded());
+        journal.caller_context.clone_from(&last.caller_context);
+        journal.locals.clone_from(&last.locals);
+        journal.callers.clone_from(&last.callers);
+        journal
     }
 
     /// Carries an instruction out; gives the next one.
-    fn instruction(
+    fn execute_instruction(
         &mut self,
         session: SessionId,
         program: &mut Activation,
         instruction: &Instruction,
-    ) -> Result<usize, Halt> {
+    ) -> Result<usize, Interrupt> {
         let stored = Rc::clone(&program.stored);
-        let next = program.at + 1;
-        let parsed = stored.statements[program.at].as_ref();
+        let next = program.pc + 1;
+        let parsed = stored.statements[program.pc].as_ref();
         let mut value = |program: &mut Activation| match parsed {
-            Some(parsed) => self.expression(session, parsed, &program.values, &mut program.run),
+            Some(parsed) => {
+                self.eval_program_expression(session, parsed, &program.values, &mut program.journal)
+            }
             None => Ok(Value::Null),
         };
         match instruction {
@@ -90,7 +92,7 @@ impl InnoDb {
                 let Some(parsed) = parsed else {
                     return Ok(next);
                 };
-                self.own_statement(session, program, parsed)?;
+                self.execute_program_statement(session, program, parsed)?;
             }
             Instruction::Set(variable, _) => {
                 let value = value(program)?;
@@ -104,27 +106,27 @@ impl InnoDb {
                     let message = format!("Unknown column '{}' in 'NEW'", column.name);
                     errors::mysql(1054, "42S22", message)
                 })?;
-                let value = self.converted(session, &table.columns[column], value)?;
-                let place = program.locals.column(TriggerRow::New, column);
-                program.values[place] = value;
+                let value = self.convert_to_variable(session, &table.columns[column], value)?;
+                let slot = program.locals.column(TriggerRow::New, column);
+                program.values[slot] = value;
             }
-            Instruction::Unless { to, .. } => {
+            Instruction::JumpUnless { to, .. } => {
                 if truth(&value(program)?) != Some(true) {
                     return Ok(*to);
                 }
             }
             Instruction::Jump(to) => return Ok(*to),
-            Instruction::Declare(cursor) => program.cursors[*cursor] = None,
+            Instruction::DeclareCursor(cursor) => program.cursors[*cursor] = None,
             Instruction::Open(cursor, _) => {
                 if program.cursors[*cursor].is_some() {
                     return Err(errors::mysql(1325, "24000", "Cursor is already open").into());
                 }
                 if let Some(parsed) = parsed {
                     let reply =
-                        self.statement(session, parsed, &program.values, &mut program.run)?;
-                    program.cursors[*cursor] = Some(Opened {
+                        self.run_statement(session, parsed, &program.values, &mut program.journal)?;
+                    program.cursors[*cursor] = Some(OpenCursor {
                         rows: reply.rows,
-                        at: 0,
+                        position: 0,
                     });
                 }
             }
@@ -134,18 +136,18 @@ impl InnoDb {
                     return Err(cursor_not_open().into());
                 }
             }
-            Instruction::Handled => {
-                let handling = program.handling.pop();
-                return Ok(handling.map_or(next, |handling| handling.back));
+            Instruction::HandlerReturn => {
+                let handling = program.active_handlers.pop();
+                return Ok(handling.map_or(next, |handling| handling.resume_at));
             }
             Instruction::Return(_) => {
                 let value = value(program)?;
                 let returns = stored.program.returns.as_ref();
                 let returns = returns.expect("only functions return");
-                program.returned = Some(self.converted(session, returns, value)?);
+                program.returned = Some(self.convert_to_variable(session, returns, value)?);
                 return Ok(stored.program.code.instructions.len());
             }
-            Instruction::Refuse(error) => return Err(Halt::Error(error.clone())),
+            Instruction::Unsupported(error) => return Err(Interrupt::Error(error.clone())),
             Instruction::CaseNotFound => {
                 let message = "Case not found for CASE statement";
                 return Err(errors::mysql(1339, "20000", message).into());
@@ -155,32 +157,32 @@ impl InnoDb {
     }
 
     /// Runs a statement of SQL of a program.
-    fn own_statement(
+    fn execute_program_statement(
         &mut self,
         session: SessionId,
         program: &mut Activation,
-        parsed: &crate::session::statement::Parsed,
-    ) -> Result<(), Halt> {
-        program.run.handled = program.handling.last().map(|h| h.error.clone());
-        let result = self.statement(session, parsed, &program.values, &mut program.run);
-        program.results.append(&mut program.run.results);
+        parsed: &crate::session::statement::ParsedStatement,
+    ) -> Result<(), Interrupt> {
+        program.journal.handled_error = program.active_handlers.last().map(|h| h.error.clone());
+        let result = self.run_statement(session, parsed, &program.values, &mut program.journal);
+        program.results.append(&mut program.journal.results);
         let reply = result?;
-        for (variable, value) in std::mem::take(&mut program.run.assigned) {
+        for (variable, value) in std::mem::take(&mut program.journal.assigned) {
             self.assign_variable(session, program, variable, value)?;
         }
-        program.affected = match self.store.flavour.is_mariadb() {
-            true => program.affected + reply.affected + program.run.affected_inside,
+        program.affected = match self.store.flavor.is_mariadb() {
+            true => program.affected + reply.affected + program.journal.affected_by_programs,
             false => reply.affected,
         };
         if reply.columns.is_empty() {
             return Ok(());
         }
-        if let Some(within) = &program.run.within {
-            let what = within.kind.name().to_lowercase();
+        if let Some(context) = &program.journal.caller_context {
+            let what = context.kind.name().to_lowercase();
             let message = format!("Not allowed to return a result set from a {what}");
             return Err(errors::mysql(1415, "0A000", message).into());
         }
-        program.results.push(Reply {
+        program.results.push(QueryResult {
             affected: 0,
             tag: "".into(),
             ..reply
@@ -193,12 +195,12 @@ impl InnoDb {
         session: SessionId,
         program: &mut Activation,
         cursor: usize,
-        into: &[Into],
-    ) -> Result<(), Halt> {
+        into: &[IntoTarget],
+    ) -> Result<(), Interrupt> {
         let Some(open) = &mut program.cursors[cursor] else {
             return Err(cursor_not_open().into());
         };
-        let Some(row) = open.rows.get(open.at).cloned() else {
+        let Some(row) = open.rows.get(open.position).cloned() else {
             let message = "No data - zero rows fetched, selected, or processed";
             return Err(errors::mysql(1329, "02000", message).into());
         };
@@ -206,11 +208,13 @@ impl InnoDb {
             let message = "Incorrect number of FETCH variables";
             return Err(errors::mysql(1328, "HY000", message).into());
         }
-        open.at += 1;
+        open.position += 1;
         for (to, value) in into.iter().zip(row.iter()) {
             match to {
-                Into::User(name) => self.store.set_variable(session, name, value.clone()),
-                Into::Variable(variable) => {
+                IntoTarget::User(name) => {
+                    self.store.set_user_variable(session, name, value.clone())
+                }
+                IntoTarget::Variable(variable) => {
                     self.assign_variable(session, program, *variable, value.clone())?;
                 }
             }
@@ -226,20 +230,20 @@ impl InnoDb {
         value: Value,
     ) -> Result<(), DbError> {
         let column = &program.stored.program.variables[variable];
-        program.values[variable] = self.converted(session, column, value)?;
+        program.values[variable] = self.convert_to_variable(session, column, value)?;
         Ok(())
     }
 
     /// A value as a variable of this type holds it.
-    pub(super) fn converted(
+    pub(super) fn convert_to_variable(
         &self,
         session: SessionId,
         column: &Column,
         value: Value,
     ) -> Result<Value, DbError> {
         let strict = self.store.session(session).settings.strict;
-        let dialect = self.store.flavour.dialect();
-        store(column, value, strict, 1, dialect)
+        let dialect = self.store.flavor.dialect();
+        coerce_for_storage(column, value, strict, 1, dialect)
             .map_err(|error| with_full_name(error, dialect, ("", "", &column.name)))
     }
 }
@@ -248,19 +252,19 @@ impl Activation {
     /// The handler that gets an error of the present instruction: of the innermost block that has one for
     /// it the most exact. What took the transaction of the statement around with it, or came from outside,
     /// no handler gets.
-    fn handler(&self, error: &DbError) -> Option<usize> {
+    fn find_handler(&self, error: &DbError) -> Option<usize> {
         let from_outside = matches!(
             error.class,
             ErrorClass::Cancelled | ErrorClass::ConnectionLost | ErrorClass::Unsupported
         );
-        let is_part = self.run.within.is_some();
-        if from_outside || (is_part && matches!(&*error.code, "1205" | "1213" | "1020")) {
+        let is_substatement = self.journal.caller_context.is_some();
+        if from_outside || (is_substatement && matches!(&*error.code, "1205" | "1213" | "1020")) {
             return None;
         }
         let number = error.code.parse().unwrap_or(0);
         let handlers = self.stored.program.code.handlers.iter().enumerate();
         let covering = handlers.filter_map(|(at, handler)| {
-            if !handler.covers.contains(&self.at) {
+            if !handler.covers.contains(&self.pc) {
                 return None;
             }
             let conditions = handler.conditions.iter();
@@ -273,29 +277,30 @@ impl Activation {
     }
 
     /// The last warning of the present statement, if there is a handler for it.
-    fn warning(&self) -> Option<(DbError, usize)> {
-        let (code, message) = self.run.warnings.last()?;
+    fn handled_warning(&self) -> Option<(DbError, usize)> {
+        let (code, message) = self.journal.warnings.last()?;
         let warning = errors::mysql(*code, errors::warning_state(*code), message.as_str());
-        let handler = self.handler(&warning)?;
+        let handler = self.find_handler(&warning)?;
         Some((warning, handler))
     }
 
     /// Goes on in a handler, and afterwards at `back` if it lets the program continue.
-    fn begin_handler(&mut self, handler: usize, error: DbError, back: usize) {
+    fn begin_handler(&mut self, handler: usize, error: DbError, resume_at: usize) {
         let handler = &self.stored.program.code.handlers[handler];
-        let back = match handler.exits {
+        let resume_at = match handler.exits {
             true => handler.covers.end,
-            false => back,
+            false => resume_at,
         };
-        self.at = handler.body;
-        self.handling.push(Handling { back, error });
+        self.pc = handler.body;
+        self.active_handlers
+            .push(ActiveHandler { resume_at, error });
     }
 }
 
 /// Where a program goes on that survives an error of an instruction.
 fn continuation(instruction: &Instruction, at: usize) -> usize {
     match instruction {
-        Instruction::Unless { end, .. } => *end,
+        Instruction::JumpUnless { end, .. } => *end,
         _ => at + 1,
     }
 }

@@ -3,27 +3,31 @@
 use rowlock_model::{DbError, ErrorClass, Value};
 
 use super::frame::{Frame, Slot};
-use super::step::Go;
-use super::{Entered, Outcome};
+use super::step::Control;
+use super::{FrameEntry, FrameResult};
 use crate::exec::{Exec, Stop};
 use rowlock_sql_postgres::parse::plpgsql::{Block, Condition, Handler};
 use rowlock_sql_postgres::plan::types::Type;
 
 impl Exec<'_> {
     /// Runs the body of a block, and its handler if it fails with what one catches.
-    pub(super) fn guarded(&mut self, frame: &mut Frame<'_>, block: &Block) -> Result<Go, Stop> {
+    pub(super) fn exec_exception_block(
+        &mut self,
+        frame: &mut Frame<'_>,
+        block: &Block,
+    ) -> Result<Control, Stop> {
         let fresh = !self.run.is_replaying();
-        let opened = match self.open_frame() {
-            Entered::Now(opened) => opened,
-            Entered::Before(Outcome::Block(state, go)) => {
+        let start = match self.open_frame() {
+            FrameEntry::Execute(start) => start,
+            FrameEntry::Replayed(FrameResult::Block(state, control)) => {
                 frame.state = state;
-                return Ok(go);
+                return Ok(control);
             }
-            Entered::Before(Outcome::Caught(state, error)) => {
+            FrameEntry::Replayed(FrameResult::Caught(state, error)) => {
                 frame.state = state;
-                return self.handle(frame, block, *error);
+                return self.run_exception_handler(frame, block, *error);
             }
-            Entered::Before(other) => panic!("the journal has {other:?} where a block begins"),
+            FrameEntry::Replayed(other) => panic!("the journal has {other:?} where a block begins"),
         };
         if fresh {
             self.store.open_block(self.session);
@@ -31,34 +35,42 @@ impl Exec<'_> {
         let levels = self.store.xact(self.session).levels.len();
         let depth = self.run.enter_block();
         let slots = frame.state.slots.len();
-        let result = self.steps(frame, &block.body);
+        let result = self.exec_stmts(frame, &block.body);
         match result {
-            Ok(go) => {
+            Ok(control) => {
                 self.run.leave_block(depth);
                 self.store.close_block(self.session);
-                self.close_frame(&opened, Outcome::Block(frame.state.clone(), go.clone()));
-                Ok(go)
+                self.close_frame(
+                    &start,
+                    FrameResult::Block(frame.state.clone(), control.clone()),
+                );
+                Ok(control)
             }
             Err(Stop::Wait) => Err(Stop::Wait),
             Err(Stop::Error(mut error)) => {
                 self.run.leave_block(depth);
                 debug_assert!(levels >= 2);
                 self.store.rollback_savepoint(self.session);
-                self.see_schema();
+                self.reload_schema();
                 if !block.handlers.iter().any(|h| catches(h, &error)) {
                     return Err(Stop::Error(error));
                 }
                 error.position = None;
                 frame.state.slots.truncate(slots);
-                self.run.give_up();
-                let caught = Outcome::Caught(frame.state.clone(), error.clone());
-                self.close_frame(&opened, caught);
-                self.handle(frame, block, *error)
+                self.run.clear_wait();
+                let caught = FrameResult::Caught(frame.state.clone(), error.clone());
+                self.close_frame(&start, caught);
+                self.run_exception_handler(frame, block, *error)
             }
         }
     }
 
-    fn handle(&mut self, frame: &mut Frame<'_>, block: &Block, error: DbError) -> Result<Go, Stop> {
+    fn run_exception_handler(
+        &mut self,
+        frame: &mut Frame<'_>,
+        block: &Block,
+        error: DbError,
+    ) -> Result<Control, Stop> {
         let handler = block.handlers.iter().find(|h| catches(h, &error));
         let handler = handler.unwrap_or_else(|| unreachable!("it was caught"));
         let slots = frame.state.slots.len();
@@ -67,7 +79,7 @@ impl Exec<'_> {
             frame.state.slots.push(slot);
         }
         frame.caught.push(error);
-        let result = self.steps(frame, &handler.body);
+        let result = self.exec_stmts(frame, &handler.body);
         frame.caught.pop();
         frame.state.slots.truncate(slots);
         result

@@ -10,7 +10,7 @@ use rowlock_sql_postgres::plan::catalog::Trigger;
 use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
 
 /// The number of a function that another one may replace.
-fn replaceable(known: &Routine, new: &Routine, replace: bool) -> Result<Value, Stop> {
+fn check_replaceable(known: &Routine, new: &Routine, replace: bool) -> Result<Value, Stop> {
     let error = if !replace {
         let name = &new.name;
         let message = format!("function \"{name}\" already exists with same argument types");
@@ -33,17 +33,18 @@ impl Exec<'_> {
         // Whoever waits below does not look again.
         let known = self.run.once_value(|| {
             let mut routines = self.schema.routines.values();
-            match routines.find(|known| known.is_same(new)) {
+            match routines.find(|known| known.has_same_signature(new)) {
                 None => Ok(Value::Null),
-                Some(known) => replaceable(known, new, replace),
+                Some(known) => check_replaceable(known, new, replace),
             }
         })?;
         let id = if let Some(id) = known.as_int().and_then(|id| u32::try_from(id).ok()) {
             let id = RoutineId(id);
-            self.store.await_change(self.run, CatalogRow::Routine(id))?;
+            self.store
+                .await_catalog_row(self.run, CatalogRow::Routine(id))?;
             id
         } else {
-            self.claim_name(NewName::Routine(new))?;
+            self.reserve_name(NewName::Routine(new))?;
             RoutineId(self.new_id().0)
         };
         self.edit(Edit::Routine(Arc::new(Routine { id, ..new.clone() })));
@@ -58,14 +59,14 @@ impl Exec<'_> {
     ) -> Result<(), Stop> {
         for routine in routines {
             let signature = routine.signature();
-            let mut users: Vec<(Arc<str>, Arc<str>)> = Vec::new();
+            let mut dependents: Vec<(Arc<str>, Arc<str>)> = Vec::new();
             for table in self.schema.tables.values() {
                 let calls = |t: &&Trigger| t.routine == routine.id;
                 for trigger in table.triggers.iter().filter(calls) {
-                    users.push((Arc::clone(&trigger.name), Arc::clone(&table.name)));
+                    dependents.push((Arc::clone(&trigger.name), Arc::clone(&table.name)));
                 }
             }
-            if let Some((trigger, table)) = users.first() {
+            if let Some((trigger, table)) = dependents.first() {
                 if cascade {
                     return Err(DbError::unsupported(
                         "DROP FUNCTION .. CASCADE of a trigger function in use",
@@ -83,7 +84,7 @@ impl Exec<'_> {
                 .into());
             }
             self.store
-                .await_change(self.run, CatalogRow::Routine(routine.id))?;
+                .await_catalog_row(self.run, CatalogRow::Routine(routine.id))?;
             self.edit(Edit::DropRoutine(routine.id));
         }
         Ok(())

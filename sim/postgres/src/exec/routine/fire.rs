@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
 
-use super::frame::{Datum, Frame, Record, Shape, Slot, columns_of};
-use super::{Body, Entered, Outcome};
+use super::frame::{Datum, Frame, Record, Slot, SlotType, row_type_columns};
+use super::{Body, FrameEntry, FrameResult};
 use crate::errors;
-use crate::exec::trigger::Firing;
+use crate::exec::trigger::TriggerContext;
 use crate::exec::{Exec, Stop};
 use rowlock_sql_postgres::plan::catalog::Timing;
 use rowlock_sql_postgres::plan::types::Type;
@@ -16,7 +16,7 @@ impl Exec<'_> {
     /// Calls the function of a trigger: the row that it returns.
     pub(in crate::exec) fn call_trigger(
         &mut self,
-        firing: Firing<'_>,
+        firing: TriggerContext<'_>,
     ) -> Result<Option<Row>, Stop> {
         let Some(routine) = self.schema.routines.get(&firing.trigger.routine) else {
             return Err(DbError::postgres("42883", "the function of a trigger is gone").into());
@@ -25,30 +25,35 @@ impl Exec<'_> {
         let Body::Plpgsql(block) = &routine.body else {
             return Err(DbError::unsupported("a trigger function in SQL", None).into());
         };
-        let opened = match self.open_frame() {
-            Entered::Now(opened) => opened,
-            Entered::Before(Outcome::Row(row)) => return Ok(row),
-            Entered::Before(other) => panic!("the journal has {other:?} where a trigger fires"),
+        let start = match self.open_frame() {
+            FrameEntry::Execute(start) => start,
+            FrameEntry::Replayed(FrameResult::Row(row)) => return Ok(row),
+            FrameEntry::Replayed(other) => {
+                panic!("the journal has {other:?} where a trigger fires")
+            }
         };
-        let row = self.along_path(&routine, |exec| {
+        let row = self.with_search_path(&routine, |exec| {
             let mut frame = Frame::new(&routine, Vec::new());
-            frame.state.slots.extend(variables(firing));
-            frame.state.slots.extend(exec.changed_tables(firing));
-            exec.whole_block(&mut frame, block)?;
+            frame.state.slots.extend(trigger_variables(firing));
+            frame
+                .state
+                .slots
+                .extend(exec.transition_table_slots(firing));
+            exec.exec_function_body(&mut frame, block)?;
             exec.trigger_result(&frame, firing)
         })?;
-        self.close_frame(&opened, Outcome::Row(row.clone()));
+        self.close_frame(&start, FrameResult::Row(row.clone()));
         Ok(row)
     }
 
     /// The tables of changed rows that the trigger asks for.
-    fn changed_tables(&self, firing: Firing<'_>) -> Vec<Slot> {
+    fn transition_table_slots(&self, firing: TriggerContext<'_>) -> Vec<Slot> {
         let trigger = firing.trigger;
         let of = (firing.table.id, firing.action);
-        let changed = self.changed.iter().find(|changed| changed.of == of);
-        let columns = columns_of(firing.table);
+        let changed = self.changed.iter().find(|changed| changed.key == of);
+        let columns = row_type_columns(firing.table);
         let slot = |name: &Arc<str>, rows: Option<&Vec<Value>>| Slot {
-            shape: Shape::Rows(Arc::clone(&columns)),
+            shape: SlotType::TransitionTable(Arc::clone(&columns)),
             ..Slot::value(
                 name,
                 Type::Record,
@@ -69,7 +74,7 @@ impl Exec<'_> {
     fn trigger_result(
         &mut self,
         frame: &Frame<'_>,
-        firing: Firing<'_>,
+        firing: TriggerContext<'_>,
     ) -> Result<Option<Row>, Stop> {
         let Some((returned, _)) = &frame.state.returned else {
             return Err(errors::no_return().into());
@@ -84,17 +89,18 @@ impl Exec<'_> {
                 columns,
                 row: Some(row),
             })) => {
-                let wanted = columns_of(firing.table);
-                if wanted.len() != columns.len() {
+                let table_columns = row_type_columns(firing.table);
+                if table_columns.len() != columns.len() {
                     return Err(DbError::postgres(
                         "42804",
                         "returned row structure does not match the structure of the triggering table",
                     )
                     .into());
                 }
-                let mut values = Vec::with_capacity(wanted.len());
-                for ((value, from), to) in row.iter().zip(columns.iter()).zip(wanted.iter()) {
-                    values.push(self.assignable(value, from.ty, to.ty.into())?);
+                let mut values = Vec::with_capacity(table_columns.len());
+                for ((value, from), to) in row.iter().zip(columns.iter()).zip(table_columns.iter())
+                {
+                    values.push(self.coerce_for_assignment(value, from.ty, to.ty.into())?);
                 }
                 Ok(Some(Exec::stored_values(firing.table, &values.into())))
             }
@@ -108,11 +114,11 @@ impl Exec<'_> {
 }
 
 /// `NEW`, `OLD` and `TG_*`.
-fn variables(firing: Firing<'_>) -> Vec<Slot> {
+fn trigger_variables(firing: TriggerContext<'_>) -> Vec<Slot> {
     let trigger = firing.trigger;
-    let columns = columns_of(firing.table);
+    let columns = row_type_columns(firing.table);
     let row = |name: &str, row: Option<Row>| Slot {
-        shape: Shape::Row(Arc::clone(&columns)),
+        shape: SlotType::Row(Arc::clone(&columns)),
         value: Datum::Record(Some(Record {
             columns: Arc::clone(&columns),
             row: row.map(|row| Exec::live_values(firing.table, &row)),

@@ -11,7 +11,7 @@ use rowlock_sql_postgres::plan::query::OutputColumn;
 use rowlock_sql_postgres::plan::routine::Routine;
 use rowlock_sql_postgres::plan::types::coerce::{Context, can_coerce};
 use rowlock_sql_postgres::plan::types::convert::{Conversion, convert};
-use rowlock_sql_postgres::plan::types::{Declared, Type, output};
+use rowlock_sql_postgres::plan::types::{DeclaredType, Type, output};
 use rowlock_sql_postgres::plan::variables::{Variable, VariableKind, Variables};
 
 /// A row with its columns.
@@ -47,9 +47,9 @@ pub(super) enum Datum {
 
 /// What a variable can hold.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Shape {
+pub(super) enum SlotType {
     /// A value of a type.
-    Value(Declared),
+    Value(DeclaredType),
     /// Any row.
     Record,
     /// A row of these columns.
@@ -57,7 +57,7 @@ pub(super) enum Shape {
     /// Another name for the variable at this place.
     Alias(usize),
     /// A table of changed rows, with these columns.
-    Rows(Arc<[OutputColumn]>),
+    TransitionTable(Arc<[OutputColumn]>),
 }
 
 /// A variable.
@@ -68,7 +68,7 @@ pub(super) struct Slot {
     /// Its name; empty for an argument without one.
     pub(super) name: Arc<str>,
     /// What it can hold.
-    pub(super) shape: Shape,
+    pub(super) shape: SlotType,
     /// What it holds.
     pub(super) value: Datum,
     /// `CONSTANT`.
@@ -83,7 +83,7 @@ impl Slot {
         Slot {
             qualifier: None,
             name: name.into(),
-            shape: Shape::Value(ty.into()),
+            shape: SlotType::Value(ty.into()),
             value: Datum::Value(value),
             constant: false,
             not_null: false,
@@ -113,12 +113,12 @@ pub(super) struct Frame<'r> {
     /// Errors that handlers around have caught, innermost last.
     pub(super) caught: Vec<DbError>,
     /// How many arguments it has.
-    args: usize,
+    arg_count: usize,
 }
 
 impl<'r> Frame<'r> {
     /// A function called with these arguments.
-    pub(super) fn of_call(routine: &'r Routine, types: &[Type], args: &[Value]) -> Frame<'r> {
+    pub(super) fn for_call(routine: &'r Routine, types: &[Type], args: &[Value]) -> Frame<'r> {
         let mut slots = Vec::new();
         for ((arg, ty), value) in routine.args.iter().zip(types).zip(args) {
             slots.push(Slot {
@@ -150,18 +150,18 @@ impl<'r> Frame<'r> {
             routine,
             state,
             caught: Vec::new(),
-            args: count,
+            arg_count: count,
         }
     }
 
     /// Sets `FOUND`.
     pub(super) fn set_found(&mut self, found: bool) {
-        let at = self.args;
+        let at = self.arg_count;
         self.state.slots[at].value = Datum::Value(Value::Bool(found));
     }
 
     fn resolve(&self, mut at: usize) -> usize {
-        while let Shape::Alias(of) = self.state.slots[at].shape {
+        while let SlotType::Alias(of) = self.state.slots[at].shape {
             at = of;
         }
         at
@@ -171,11 +171,11 @@ impl<'r> Frame<'r> {
         if qualifier.is_none()
             && let Some(number) = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok())
         {
-            return number.checked_sub(1).filter(|at| *at < self.args);
+            return number.checked_sub(1).filter(|at| *at < self.arg_count);
         }
         let slots = &self.state.slots;
         let at = slots.iter().rposition(|slot| {
-            let is_variable = !matches!(slot.shape, Shape::Rows(_));
+            let is_variable = !matches!(slot.shape, SlotType::TransitionTable(_));
             is_variable
                 && *slot.name == *name
                 && qualifier.is_none_or(|q| slot.qualifier.as_deref() == Some(q))
@@ -184,7 +184,7 @@ impl<'r> Frame<'r> {
     }
 
     /// The place of a variable.
-    pub(super) fn place_of(&self, name: &str) -> Option<usize> {
+    pub(super) fn slot_index(&self, name: &str) -> Option<usize> {
         self.find(None, name)
     }
 
@@ -195,7 +195,7 @@ impl<'r> Frame<'r> {
     }
 
     /// The row variable that an expression is nothing but the name of.
-    pub(super) fn row_named(&self, fragment: &str) -> Option<Datum> {
+    pub(super) fn row_variable(&self, fragment: &str) -> Option<Datum> {
         let name = fragment.strip_prefix("SELECT")?.trim();
         let plain = name
             .chars()
@@ -215,7 +215,7 @@ impl<'r> Frame<'r> {
         let mut variables = Variables {
             list: Vec::new(),
             columns_first: false,
-            numbered: self.args,
+            numbered: self.arg_count,
         };
         let (mut types, mut values) = (Vec::new(), Vec::new());
         let mut kinds: Vec<VariableKind> = Vec::with_capacity(self.state.slots.len());
@@ -226,21 +226,23 @@ impl<'r> Frame<'r> {
                 values.len() - 1
             };
             let kind = match (&slot.value, &slot.shape) {
-                (_, Shape::Alias(of)) => kinds[self.resolve(*of)].clone(),
-                (Datum::Value(value), Shape::Rows(columns)) => VariableKind::Rows {
-                    param: add(value.clone(), Type::Record),
-                    columns: columns
-                        .iter()
-                        .map(|c| (Arc::clone(&c.name), c.ty))
-                        .collect(),
-                },
-                (Datum::Value(value), Shape::Value(declared)) => {
+                (_, SlotType::Alias(of)) => kinds[self.resolve(*of)].clone(),
+                (Datum::Value(value), SlotType::TransitionTable(columns)) => {
+                    VariableKind::TransitionTable {
+                        param: add(value.clone(), Type::Record),
+                        columns: columns
+                            .iter()
+                            .map(|c| (Arc::clone(&c.name), c.ty))
+                            .collect(),
+                    }
+                }
+                (Datum::Value(value), SlotType::Value(declared)) => {
                     VariableKind::Value(add(value.clone(), declared.ty), declared.ty)
                 }
                 (Datum::Value(value), _) => {
                     VariableKind::Value(add(value.clone(), Type::Text), Type::Text)
                 }
-                (Datum::Record(None), Shape::Row(columns)) => {
+                (Datum::Record(None), SlotType::Row(columns)) => {
                     row_kind(columns, None, Value::Null, &mut add)
                 }
                 (Datum::Record(None), _) => VariableKind::Unassigned,
@@ -283,7 +285,7 @@ fn row_kind(
 }
 
 /// The columns of a table's rows.
-pub(super) fn columns_of(table: &Table) -> Arc<[OutputColumn]> {
+pub(super) fn row_type_columns(table: &Table) -> Arc<[OutputColumn]> {
     table
         .columns
         .iter()
@@ -298,11 +300,11 @@ pub(super) fn columns_of(table: &Table) -> Arc<[OutputColumn]> {
 impl Exec<'_> {
     /// A value as one of another type, as an assignment converts it: by a cast, or else by the text of
     /// the value.
-    pub(super) fn assignable(
+    pub(super) fn coerce_for_assignment(
         &mut self,
         value: &Value,
         from: Type,
-        to: Declared,
+        to: DeclaredType,
     ) -> Result<Value, Stop> {
         if value.is_null() || (from == to.ty && to.modifier.is_none()) {
             return Ok(value.clone());
@@ -362,22 +364,26 @@ impl Exec<'_> {
         from: Type,
     ) -> Result<(), Stop> {
         let slot = &frame.state.slots[at];
-        refuse_constant(slot)?;
+        check_not_constant(slot)?;
         let shape = slot.shape.clone();
         let datum = match shape {
-            Shape::Value(declared) => Datum::Value(self.assignable(&value, from, declared)?),
-            Shape::Row(columns) if value.is_null() => {
+            SlotType::Value(declared) => {
+                Datum::Value(self.coerce_for_assignment(&value, from, declared)?)
+            }
+            SlotType::Row(columns) if value.is_null() => {
                 Datum::Record(Some(Record { columns, row: None }))
             }
-            Shape::Record if value.is_null() => Datum::Record(None),
-            Shape::Row(_) | Shape::Record => {
+            SlotType::Record if value.is_null() => Datum::Record(None),
+            SlotType::Row(_) | SlotType::Record => {
                 return Err(DbError::postgres(
                     "42804",
                     "cannot assign non-composite value to a record variable",
                 )
                 .into());
             }
-            Shape::Alias(_) | Shape::Rows(_) => unreachable!("names mean variables only"),
+            SlotType::Alias(_) | SlotType::TransitionTable(_) => {
+                unreachable!("names mean variables only")
+            }
         };
         let slot = &mut frame.state.slots[at];
         if slot.not_null && datum == Datum::Value(Value::Null) {
@@ -403,11 +409,11 @@ impl Exec<'_> {
         from: Type,
     ) -> Result<(), Stop> {
         let slot = &frame.state.slots[at];
-        refuse_constant(slot)?;
+        check_not_constant(slot)?;
         let name = Arc::clone(&slot.name);
         let mut record = match (&slot.value, &slot.shape) {
             (Datum::Record(Some(record)), _) => record.clone(),
-            (Datum::Record(None), Shape::Row(columns)) => Record {
+            (Datum::Record(None), SlotType::Row(columns)) => Record {
                 columns: Arc::clone(columns),
                 row: None,
             },
@@ -434,7 +440,7 @@ impl Exec<'_> {
             )
             .into());
         };
-        let value = self.assignable(&value, from, record.columns[i].ty.into())?;
+        let value = self.coerce_for_assignment(&value, from, record.columns[i].ty.into())?;
         let mut row = match &record.row {
             Some(row) => row.to_vec(),
             None => vec![Value::Null; record.columns.len()],
@@ -453,9 +459,9 @@ impl Exec<'_> {
         record: Option<Record>,
     ) -> Result<(), Stop> {
         let slot = &frame.state.slots[at];
-        refuse_constant(slot)?;
+        check_not_constant(slot)?;
         let datum = match (&slot.shape, record) {
-            (Shape::Row(columns), Some(record)) => {
+            (SlotType::Row(columns), Some(record)) => {
                 let columns = Arc::clone(columns);
                 let row = match &record.row {
                     None => None,
@@ -464,7 +470,11 @@ impl Exec<'_> {
                         for (i, column) in columns.iter().enumerate() {
                             let value = row.get(i).cloned().unwrap_or(Value::Null);
                             let from = record.columns.get(i).map_or(Type::Text, |c| c.ty);
-                            values.push(self.assignable(&value, from, column.ty.into())?);
+                            values.push(self.coerce_for_assignment(
+                                &value,
+                                from,
+                                column.ty.into(),
+                            )?);
                         }
                         Some(values.into())
                     }
@@ -487,7 +497,10 @@ impl Exec<'_> {
     ) -> Result<(), Stop> {
         if let [Target::Variable(name)] = targets
             && let Some(at) = frame.find(None, name)
-            && matches!(frame.state.slots[at].shape, Shape::Record | Shape::Row(_))
+            && matches!(
+                frame.state.slots[at].shape,
+                SlotType::Record | SlotType::Row(_)
+            )
         {
             let record = Record {
                 columns: Arc::clone(columns),
@@ -504,7 +517,7 @@ impl Exec<'_> {
     }
 }
 
-fn refuse_constant(slot: &Slot) -> Result<(), Stop> {
+fn check_not_constant(slot: &Slot) -> Result<(), Stop> {
     if slot.constant {
         return Err(DbError::postgres(
             "22005",
@@ -523,6 +536,6 @@ impl std::hash::Hash for State {
 }
 
 /// Shares what never changes.
-pub(super) fn shared(columns: &[OutputColumn]) -> Arc<[OutputColumn]> {
+pub(super) fn shared_columns(columns: &[OutputColumn]) -> Arc<[OutputColumn]> {
     columns.to_vec().into()
 }

@@ -33,12 +33,12 @@ use rowlock_model::{DbError, Notice, Row, Value};
 
 pub(crate) use self::frame::State;
 use self::frame::{Datum, Frame, Record};
-use super::bound::Around;
+use super::bound::OuterScope;
 use super::select::RowSink;
 use super::{Exec, Flow, Stop};
-use crate::session::statement::{Planned, plan_of, refuse_writing};
+use crate::session::statement::{Planned, plan_function_statement, reject_writes};
 use crate::utility::control::lock_mode;
-use crate::{Entry, Run, Store, errors};
+use crate::{Entry, StatementJournal, Store, errors};
 use rowlock_sql_postgres::parse::Statement;
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::expr::{self, Expr, Scope, Volatility};
@@ -46,16 +46,16 @@ use rowlock_sql_postgres::plan::query::OutputColumn;
 use rowlock_sql_postgres::plan::routine::{Body, Returns, Routine};
 use rowlock_sql_postgres::plan::types::{Type, output};
 use rowlock_sql_postgres::plan::variables::Variables;
+use rowlock_sql_postgres::plan::{PlanError, TableLock};
 use rowlock_sql_postgres::plan::{PlanKind, argument_variables};
-use rowlock_sql_postgres::plan::{Rejected, TableLock};
 
 /// Deeper calls than this are refused: the server's limit is the size of its stack.
-const DEEPEST: usize = 24;
+const MAX_CALL_DEPTH: usize = 24;
 
 /// How a frame of the journal has ended.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FrameEnd {
-    outcome: Outcome,
+    outcome: FrameResult,
     /// What it has said.
     notices: Vec<Notice>,
     /// How many scans it noted for SERIALIZABLE.
@@ -64,7 +64,7 @@ pub struct FrameEnd {
 
 /// The result of a frame.
 #[derive(Clone, Debug, PartialEq)]
-enum Outcome {
+enum FrameResult {
     /// Of a function that returns one value.
     Value(Value),
     /// Of a set-returning function.
@@ -72,21 +72,21 @@ enum Outcome {
     /// Of a trigger function.
     Row(Option<Row>),
     /// Of a block with `EXCEPTION` that went well: its variables, and where it goes on.
-    Block(State, step::Go),
+    Block(State, step::Control),
     /// Of one that failed: its variables, and the error that is to be handled.
     Caught(State, Box<DbError>),
 }
 
 /// A frame that is called.
-enum Entered {
+enum FrameEntry {
     /// It runs now.
-    Now(Opened),
+    Execute(FrameStart),
     /// It has run before, with this result.
-    Before(Outcome),
+    Replayed(FrameResult),
 }
 
 /// The begin of a frame.
-struct Opened {
+struct FrameStart {
     entry: usize,
     notices: usize,
     scans: usize,
@@ -94,20 +94,20 @@ struct Opened {
 
 /// How a statement inside a function is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sight {
+enum SnapshotMode {
     /// As a command of its own.
     Own,
     /// Under the snapshot of the calling query (stable and immutable functions).
-    Callers,
+    Caller,
 }
 
 impl Exec<'_> {
     /// Begins a frame, or gives its end if it has run before.
-    fn open_frame(&mut self) -> Entered {
-        let opened = Opened {
-            entry: self.run.at(),
+    fn open_frame(&mut self) -> FrameEntry {
+        let start = FrameStart {
+            entry: self.run.frame_position(),
             notices: self.notices.len(),
-            scans: self.run.scans_begun(),
+            scans: self.run.scans_started(),
         };
         match self.run.replay() {
             None => self.run.record(Entry::Call),
@@ -115,21 +115,21 @@ impl Exec<'_> {
             Some(Entry::Frame(end)) => {
                 self.notices.extend(end.notices.iter().cloned());
                 self.run.skip_scans(end.scans);
-                return Entered::Before(end.outcome.clone());
+                return FrameEntry::Replayed(end.outcome.clone());
             }
             Some(other) => panic!("the journal has {other:?} where a function is called"),
         }
-        Entered::Now(opened)
+        FrameEntry::Execute(start)
     }
 
     /// A frame has ended: nothing of it will be run again.
-    fn close_frame(&mut self, opened: &Opened, outcome: Outcome) {
+    fn close_frame(&mut self, start: &FrameStart, outcome: FrameResult) {
         let end = FrameEnd {
             outcome,
-            notices: self.notices[opened.notices..].to_vec(),
-            scans: self.run.scans_begun() - opened.scans,
+            notices: self.notices[start.notices..].to_vec(),
+            scans: self.run.scans_started() - start.scans,
         };
-        self.run.fold(opened.entry, Entry::Frame(Rc::new(end)));
+        self.run.fold(start.entry, Entry::Frame(Rc::new(end)));
     }
 
     /// Calls a function for one value.
@@ -139,30 +139,31 @@ impl Exec<'_> {
         types: &[Type],
         args: &[Value],
     ) -> Result<Value, Stop> {
-        let opened = match self.open_frame() {
-            Entered::Now(opened) => opened,
-            Entered::Before(Outcome::Value(value)) => return Ok(value),
-            Entered::Before(other) => {
+        let start = match self.open_frame() {
+            FrameEntry::Execute(start) => start,
+            FrameEntry::Replayed(FrameResult::Value(value)) => return Ok(value),
+            FrameEntry::Replayed(other) => {
                 panic!("the journal has {other:?} where a function is called")
             }
         };
-        let value = self.along_path(routine, |exec| match (&routine.returns, &routine.body) {
-            (Returns::Row(columns), _) => {
-                let row = exec.one_row(routine, types, args)?;
-                Ok(row.map_or(Value::Null, |row| {
-                    let types = columns.iter().map(|c| c.ty);
-                    let fields: Vec<_> = row.iter().cloned().zip(types).collect();
-                    Value::text(output::record(&fields))
-                }))
-            }
-            (_, Body::Sql(statements)) => exec.sql_value(routine, statements, types, args),
-            (_, Body::Plpgsql(block)) => {
-                let mut frame = Frame::of_call(routine, types, args);
-                exec.whole_block(&mut frame, block)?;
-                exec.returned_value(&frame, types)
-            }
-        })?;
-        self.close_frame(&opened, Outcome::Value(value.clone()));
+        let value =
+            self.with_search_path(routine, |exec| match (&routine.returns, &routine.body) {
+                (Returns::Row(columns), _) => {
+                    let row = exec.call_for_row(routine, types, args)?;
+                    Ok(row.map_or(Value::Null, |row| {
+                        let types = columns.iter().map(|c| c.ty);
+                        let fields: Vec<_> = row.iter().cloned().zip(types).collect();
+                        Value::text(output::record(&fields))
+                    }))
+                }
+                (_, Body::Sql(statements)) => exec.sql_value(routine, statements, types, args),
+                (_, Body::Plpgsql(block)) => {
+                    let mut frame = Frame::for_call(routine, types, args);
+                    exec.exec_function_body(&mut frame, block)?;
+                    exec.returned_value(&frame, types)
+                }
+            })?;
+        self.close_frame(&start, FrameResult::Value(value.clone()));
         Ok(value)
     }
 
@@ -173,31 +174,32 @@ impl Exec<'_> {
         types: &[Type],
         args: &[Value],
     ) -> Result<Vec<Row>, Stop> {
-        let opened = match self.open_frame() {
-            Entered::Now(opened) => opened,
-            Entered::Before(Outcome::Rows(rows)) => return Ok(rows),
-            Entered::Before(other) => {
+        let start = match self.open_frame() {
+            FrameEntry::Execute(start) => start,
+            FrameEntry::Replayed(FrameResult::Rows(rows)) => return Ok(rows),
+            FrameEntry::Replayed(other) => {
                 panic!("the journal has {other:?} where a function is called")
             }
         };
-        let rows = self.along_path(routine, |exec| match (&routine.returns, &routine.body) {
-            (Returns::Row(columns), _) => {
-                let row = exec.one_row(routine, types, args)?;
-                Ok(vec![row.unwrap_or_else(|| null_row(columns))])
-            }
-            (_, Body::Sql(statements)) => exec.sql_rows(routine, statements, types, args),
-            (_, Body::Plpgsql(block)) => {
-                let mut frame = Frame::of_call(routine, types, args);
-                exec.whole_block(&mut frame, block)?;
-                Ok(frame.state.rows)
-            }
-        })?;
-        self.close_frame(&opened, Outcome::Rows(rows.clone()));
+        let rows =
+            self.with_search_path(routine, |exec| match (&routine.returns, &routine.body) {
+                (Returns::Row(columns), _) => {
+                    let row = exec.call_for_row(routine, types, args)?;
+                    Ok(vec![row.unwrap_or_else(|| null_row(columns))])
+                }
+                (_, Body::Sql(statements)) => exec.sql_rows(routine, statements, types, args),
+                (_, Body::Plpgsql(block)) => {
+                    let mut frame = Frame::for_call(routine, types, args);
+                    exec.exec_function_body(&mut frame, block)?;
+                    Ok(frame.state.rows)
+                }
+            })?;
+        self.close_frame(&start, FrameResult::Rows(rows.clone()));
         Ok(rows)
     }
 
     /// Runs a function for one row; `None`: it gives NULL.
-    fn one_row(
+    fn call_for_row(
         &mut self,
         routine: &Arc<Routine>,
         types: &[Type],
@@ -209,8 +211,8 @@ impl Exec<'_> {
                 Ok(rows.into_iter().next())
             }
             Body::Plpgsql(block) => {
-                let mut frame = Frame::of_call(routine, types, args);
-                self.whole_block(&mut frame, block)?;
+                let mut frame = Frame::for_call(routine, types, args);
+                self.exec_function_body(&mut frame, block)?;
                 self.returned_row(&frame)
             }
         }
@@ -254,23 +256,26 @@ impl Exec<'_> {
     }
 
     /// Runs a function, along the search path that it sets.
-    fn along_path<T>(
+    fn with_search_path<T>(
         &mut self,
         routine: &Routine,
         body: impl FnOnce(&mut Self) -> Result<T, Stop>,
     ) -> Result<T, Stop> {
         if routine.search_path.is_none() {
-            return self.deeper(body);
+            return self.with_call_depth(body);
         }
         let outer = std::mem::replace(&mut self.search_path, routine.search_path.clone());
-        self.see_schema();
-        let result = self.deeper(body);
+        self.reload_schema();
+        let result = self.with_call_depth(body);
         self.search_path = outer;
-        self.see_schema();
+        self.reload_schema();
         result
     }
 
-    fn deeper<T>(&mut self, body: impl FnOnce(&mut Self) -> Result<T, Stop>) -> Result<T, Stop> {
+    fn with_call_depth<T>(
+        &mut self,
+        body: impl FnOnce(&mut Self) -> Result<T, Stop>,
+    ) -> Result<T, Stop> {
         let settings = self.store.session(self.session).settings.get();
         if settings
             .show("force_parallel_mode")
@@ -278,11 +283,11 @@ impl Exec<'_> {
         {
             return Err(DbError::unsupported("functions in parallel workers", None).into());
         }
-        if self.depth >= DEEPEST {
+        if self.depth >= MAX_CALL_DEPTH {
             return Err(DbError::unsupported("functions that are nested this deeply", None).into());
         }
         self.depth += 1;
-        let blind = self.store.may_see_order();
+        let was_order_independent = self.store.begin_order_sensitive();
         let result = body(self).map_err(|stop| match stop {
             // A place in the function's text means nothing to the client.
             Stop::Error(mut error) => {
@@ -291,14 +296,14 @@ impl Exec<'_> {
             }
             Stop::Wait => Stop::Wait,
         });
-        self.store.is_blind = blind;
+        self.store.is_blind = was_order_independent;
         self.depth -= 1;
         result
     }
 
     fn returned_value(&mut self, frame: &Frame<'_>, types: &[Type]) -> Result<Value, Stop> {
         let routine = frame.routine;
-        let wanted = routine.result(types);
+        let result_type = routine.result_type(types);
         if routine.returns == Returns::Void {
             return Ok(Value::text(""));
         }
@@ -308,13 +313,15 @@ impl Exec<'_> {
             return Ok(value);
         }
         match &frame.state.returned {
-            Some((Datum::Value(value), ty)) => self.assignable(value, *ty, wanted.into()),
+            Some((Datum::Value(value), ty)) => {
+                self.coerce_for_assignment(value, *ty, result_type.into())
+            }
             Some((Datum::Record(record), _)) => {
                 let text = record
                     .as_ref()
                     .and_then(Record::text)
                     .unwrap_or(Value::Null);
-                self.assignable(&text, Type::Record, wanted.into())
+                self.coerce_for_assignment(&text, Type::Record, result_type.into())
             }
             None => Err(errors::no_return().into()),
         }
@@ -330,7 +337,7 @@ impl Exec<'_> {
         let variables = argument_variables(routine, types);
         let mut plans = Vec::with_capacity(statements.len());
         for statement in statements {
-            plans.push(self.planned(&statement_text(statement), types, &variables)?);
+            plans.push(self.plan_body_statement(&statement_text(statement), types, &variables)?);
         }
         // Analysis locks the tables of all statements before the first one runs.
         for planned in &plans {
@@ -350,11 +357,11 @@ impl Exec<'_> {
         let mut first = None;
         for (i, planned) in plans.iter().enumerate() {
             let last = i + 1 == plans.len();
-            self.nested_plan(planned, args, sight(routine), &mut |_, row| {
+            self.run_nested_plan(planned, args, snapshot_mode(routine), &mut |_, row| {
                 if last && first.is_none() {
                     first = Some(row);
                 }
-                Ok(Flow::More)
+                Ok(Flow::Continue)
             })?;
         }
         if routine.returns == Returns::Void {
@@ -366,7 +373,7 @@ impl Exec<'_> {
             .map_or(Type::Text, |column| column.ty);
         let value = first.and_then(|row| row.first().cloned());
         let value = value.unwrap_or(Value::Null);
-        self.assignable(&value, ty, routine.result(types).into())
+        self.coerce_for_assignment(&value, ty, routine.result_type(types).into())
     }
 
     fn sql_rows(
@@ -380,11 +387,11 @@ impl Exec<'_> {
         let mut rows = Vec::new();
         for (i, planned) in plans.iter().enumerate() {
             let last = i + 1 == plans.len();
-            self.nested_plan(planned, args, sight(routine), &mut |_, row| {
+            self.run_nested_plan(planned, args, snapshot_mode(routine), &mut |_, row| {
                 if last {
                     rows.push(row);
                 }
-                Ok(Flow::More)
+                Ok(Flow::Continue)
             })?;
         }
         let Some(planned) = plans.last() else {
@@ -398,7 +405,7 @@ impl Exec<'_> {
         for row in rows {
             let mut values = Vec::with_capacity(columns.len());
             for ((value, from), column) in row.iter().zip(&from).zip(columns.iter()) {
-                values.push(self.assignable(value, *from, column.ty.into())?);
+                values.push(self.coerce_for_assignment(value, *from, column.ty.into())?);
             }
             converted.push(values.into());
         }
@@ -406,42 +413,44 @@ impl Exec<'_> {
     }
 
     /// Plans a statement of a function, with the variables in sight of it.
-    fn planned(
+    fn plan_body_statement(
         &mut self,
         text: &Arc<str>,
         types: &[Type],
         variables: &Variables,
     ) -> Result<Rc<Planned>, Stop> {
         let stamp = self.visible_schema().1;
-        let key = crate::storage::store::BodyKey {
+        let key = crate::storage::store::FunctionPlanKey {
             text: Arc::clone(text),
             types: types.to_vec(),
             variables: variables.clone(),
             stamp,
         };
-        if let Some(planned) = self.store.body_plan(&key) {
+        if let Some(planned) = self.store.cached_function_plan(&key) {
             return Ok(planned);
         }
-        let planned = match plan_of(text, &self.schema, types, variables) {
+        let planned = match plan_function_statement(text, &self.schema, types, variables) {
             Ok(planned) => Rc::new(planned),
-            Err(rejected) => return self.rejected(rejected),
+            Err(rejected) => return self.handle_rejected(rejected),
         };
-        self.store.keep_body_plan(key, Rc::clone(&planned));
+        self.store.cache_function_plan(key, Rc::clone(&planned));
         Ok(planned)
     }
 
     /// A statement has no plan in the present schema: it fails once it has its tables, unless it has run already.
-    fn rejected(&mut self, rejected: Rejected) -> Result<Rc<Planned>, Stop> {
-        let at = self.run.at();
+    fn handle_rejected(&mut self, rejected: PlanError) -> Result<Rc<Planned>, Stop> {
+        let at = self.run.frame_position();
         match &self.run.entries()[at..] {
             // A change of the schema that was made before a wait cannot be planned again, and need not be.
             [Entry::Frame(_), ..] => return Ok(Rc::new(Planned::no_change(&self.schema))),
             // One that had a plan when it began to wait.
-            [Entry::Call, ..] if self.run.waits_for_table_since(at + 1) => self.ask_again(at + 1),
+            [Entry::Call, ..] if self.run.waits_for_table_since(at + 1) => {
+                self.retry_table_locks(at + 1)
+            }
             rest if rest.iter().all(|entry| matches!(entry, Entry::Granted(_))) => {}
             _ => {
-                let what = "a function that waits after a change of the schema has taken away what it has used";
-                return Err(DbError::unsupported(what, None).into());
+                let feature = "a function that waits after a change of the schema has taken away what it has used";
+                return Err(DbError::unsupported(feature, None).into());
             }
         }
         self.lock_tables(&rejected.locks)?;
@@ -450,49 +459,49 @@ impl Exec<'_> {
 
     /// If only tables were asked for from this entry of the journal on, that is forgotten: the schema may have
     /// changed during the wait, and the statement asks again for what it now needs.
-    fn ask_again(&mut self, from: usize) {
+    fn retry_table_locks(&mut self, from: usize) {
         if self.run.waits_for_table_since(from) {
-            self.run.forget();
+            self.run.discard_unreplayed();
             self.store.finish_wait(self.session);
         }
     }
 
     fn lock_tables(&mut self, locks: &[TableLock]) -> Result<(), Stop> {
-        self.ask_again(self.run.at());
+        self.retry_table_locks(self.run.frame_position());
         for lock in locks {
             self.lock_relation(lock.table.id, lock_mode(lock.mode))?;
         }
-        for lock in locks.iter().filter(|lock| lock.indexes) {
+        for lock in locks.iter().filter(|lock| lock.locks_indexes) {
             self.lock_indexes(lock.table.id, lock_mode(lock.mode));
         }
         Ok(())
     }
 
     /// Runs a statement of a function. Returns how many rows it affected, or found.
-    fn nested_plan(
+    fn run_nested_plan(
         &mut self,
         planned: &Planned,
         params: &[Value],
-        sight: Sight,
+        mode: SnapshotMode,
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
         let plan = &planned.plan;
         if matches!(plan.kind, PlanKind::Do(_)) {
             return Err(DbError::unsupported("DO in a function", None).into());
         }
-        if sight == Sight::Callers
-            && let Err(error) = refuse_writing(planned)
+        if mode == SnapshotMode::Caller
+            && let Err(error) = reject_writes(planned)
         {
-            return Err(errors::not_in_stable(&error).into());
+            return Err(errors::not_allowed_in_non_volatile(&error).into());
         }
-        if self.moment.modes.read_only {
-            refuse_writing(planned)?;
+        if self.context.modes.read_only {
+            reject_writes(planned)?;
         }
         if let PlanKind::Ddl(ddl) = &plan.kind {
             return self.nested_ddl(planned, ddl);
         }
         self.lock_tables(&planned.plan.locks)?;
-        let around = Around {
+        let outer = OuterScope {
             params,
             outer: None,
         };
@@ -502,16 +511,16 @@ impl Exec<'_> {
                 let count = match &plan.kind {
                     PlanKind::Query(query) => {
                         let mut count = 0;
-                        exec.query(query, around, &mut |exec, row| {
+                        exec.query(query, outer, &mut |exec, row| {
                             count += 1;
                             sink(exec, row)
                         })?;
-                        exec.finish_ctes(&query.with, around)?;
+                        exec.finish_ctes(&query.with, outer)?;
                         count
                     }
                     PlanKind::Write(write) => {
-                        let count = exec.write(write, around, sink)?;
-                        exec.finish_ctes(Exec::write_with(write), around)?;
+                        let count = exec.write(write, outer, sink)?;
+                        exec.finish_ctes(Exec::write_ctes(write), outer)?;
                         count
                     }
                     PlanKind::Ddl(_) | PlanKind::Do(_) => unreachable!("run or refused above"),
@@ -519,9 +528,9 @@ impl Exec<'_> {
                 exec.fire_events()?;
                 Ok(count)
             };
-            match sight {
-                Sight::Own => exec.nested(false, body),
-                Sight::Callers => body(exec),
+            match mode {
+                SnapshotMode::Own => exec.nested(false, body),
+                SnapshotMode::Caller => body(exec),
             }
         })
     }
@@ -529,10 +538,10 @@ impl Exec<'_> {
     /// Changes the schema from inside a function: a frame, so that it is done once.
     fn nested_ddl(&mut self, planned: &Planned, ddl: &Ddl) -> Result<u64, Stop> {
         // It may have had no plan, and so no frame, when it began to wait.
-        self.ask_again(self.run.at());
-        let opened = match self.open_frame() {
-            Entered::Now(opened) => opened,
-            Entered::Before(_) => return Ok(0),
+        self.retry_table_locks(self.run.frame_position());
+        let start = match self.open_frame() {
+            FrameEntry::Execute(start) => start,
+            FrameEntry::Replayed(_) => return Ok(0),
         };
         self.lock_tables(&planned.plan.locks)?;
         for (table, mode) in super::ddl::locks(ddl, &self.schema) {
@@ -542,7 +551,7 @@ impl Exec<'_> {
         self.in_statement(Rc::clone(&planned.info), |exec| {
             exec.nested(false, |exec| exec.ddl(ddl))
         })?;
-        self.close_frame(&opened, Outcome::Value(Value::Null));
+        self.close_frame(&start, FrameResult::Value(Value::Null));
         Ok(0)
     }
 
@@ -550,11 +559,11 @@ impl Exec<'_> {
     /// happens.
     pub(super) fn in_statement<T>(
         &mut self,
-        info: Rc<super::Info>,
+        info: Rc<super::PlanInfo>,
         body: impl FnOnce(&mut Self) -> Result<T, Stop>,
     ) -> Result<T, Stop> {
-        info.look_at_clock();
-        let once = std::mem::take(&mut self.once);
+        info.observe_timestamp_constants();
+        let once = std::mem::take(&mut self.init_plan_results);
         let info = std::mem::replace(&mut self.info, info);
         let ctes = std::mem::take(&mut self.ctes);
         let addresses = std::mem::take(&mut self.addresses);
@@ -563,9 +572,9 @@ impl Exec<'_> {
         let fired = std::mem::take(&mut self.statement_fired);
         let changed = std::mem::take(&mut self.changed);
         let routed = std::mem::take(&mut self.routed);
-        let unnoted = std::mem::take(&mut self.unnoted);
+        let recorded_elsewhere = std::mem::take(&mut self.reads_recorded_elsewhere);
         let result = body(self);
-        self.once = once;
+        self.init_plan_results = once;
         self.info = info;
         self.ctes = ctes;
         self.addresses = addresses;
@@ -574,17 +583,17 @@ impl Exec<'_> {
         self.statement_fired = fired;
         self.changed = changed;
         self.routed = routed;
-        self.unnoted = unnoted;
+        self.reads_recorded_elsewhere = recorded_elsewhere;
         result
     }
 }
 
 /// What the statements of a function see.
-fn sight(routine: &Routine) -> Sight {
+fn snapshot_mode(routine: &Routine) -> SnapshotMode {
     if routine.volatility == Volatility::Volatile {
-        Sight::Own
+        SnapshotMode::Own
     } else {
-        Sight::Callers
+        SnapshotMode::Caller
     }
 }
 
@@ -597,10 +606,10 @@ fn statement_text(statement: &Statement) -> Arc<str> {
         .into()
 }
 
-impl Run {
+impl StatementJournal {
     /// How many entries were passed in this run.
-    fn at(&self) -> usize {
-        self.passed()
+    fn frame_position(&self) -> usize {
+        self.entries_consumed()
     }
 }
 

@@ -6,15 +6,15 @@ use rowlock_model::{DbError, ErrorClass};
 
 use super::frame::Frame;
 use crate::exec::{Exec, Stop};
-use rowlock_sql_postgres::parse::plpgsql::{Raise, RaiseOption, Raised, state_of};
+use rowlock_sql_postgres::parse::plpgsql::{Raise, RaiseKind, RaiseOption, condition_sqlstate};
 
 impl Exec<'_> {
     pub(super) fn raise(&mut self, frame: &mut Frame<'_>, raise: &Raise) -> Result<(), Stop> {
         let mut code: Option<Arc<str>> = None;
         let mut message: Option<String> = None;
         let mut condition: Option<Arc<str>> = None;
-        match &raise.what {
-            Raised::Again => {
+        match &raise.kind {
+            RaiseKind::Reraise => {
                 return Err(match frame.caught.last() {
                     Some(error) => error.clone().into(),
                     None => DbError::postgres(
@@ -24,19 +24,19 @@ impl Exec<'_> {
                     .into(),
                 });
             }
-            Raised::Message(format) => {
+            RaiseKind::Message(format) => {
                 let mut values = Vec::with_capacity(raise.values.len());
                 for value in &raise.values {
                     let text = self.text_or_null(frame, value)?;
                     values.push(text.unwrap_or_else(|| "<NULL>".to_owned()));
                 }
-                message = Some(filled(format, &values));
+                message = Some(format_message(format, &values));
             }
-            Raised::Condition(state, name) => {
+            RaiseKind::Condition(state, name) => {
                 code = Some(Arc::clone(state));
                 condition = Some(Arc::clone(name));
             }
-            Raised::Options => {}
+            RaiseKind::Options => {}
         }
         let (mut detail, mut constraint) = (None, None);
         for (option, value) in &raise.options {
@@ -50,7 +50,7 @@ impl Exec<'_> {
                 RaiseOption::Detail => detail = Some(text),
                 RaiseOption::Constraint => constraint = Some(text),
                 RaiseOption::Code => {
-                    let state = state(&text)?;
+                    let state = parse_sqlstate(&text)?;
                     code = Some(Arc::clone(&state));
                     condition = Some(text.into());
                 }
@@ -67,7 +67,7 @@ impl Exec<'_> {
             self.notice(raise.level, message);
             return Ok(());
         }
-        let mut error = DbError::new(ErrorClass::of_sqlstate(&code), &code, message);
+        let mut error = DbError::new(ErrorClass::from_sqlstate(&code), &code, message);
         if let Some(detail) = detail {
             error = error.with_detail(detail);
         }
@@ -79,7 +79,7 @@ impl Exec<'_> {
 }
 
 /// The format with its `%` replaced.
-fn filled(format: &str, values: &[String]) -> String {
+fn format_message(format: &str, values: &[String]) -> String {
     let mut out = String::with_capacity(format.len());
     let mut values = values.iter();
     let mut chars = format.chars().peekable();
@@ -97,7 +97,7 @@ fn filled(format: &str, values: &[String]) -> String {
 }
 
 /// An SQLSTATE from its text or from the name of a condition.
-fn state(text: &str) -> Result<Arc<str>, DbError> {
+fn parse_sqlstate(text: &str) -> Result<Arc<str>, DbError> {
     let is_state = text.len() == 5
         && text
             .chars()
@@ -105,7 +105,7 @@ fn state(text: &str) -> Result<Arc<str>, DbError> {
     if is_state {
         return Ok(text.into());
     }
-    match state_of(text) {
+    match condition_sqlstate(text) {
         Some(state) => Ok(state.into()),
         None => Err(DbError::unsupported(
             format!("the exception condition {text}"),

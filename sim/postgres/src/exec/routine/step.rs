@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
 
-use super::frame::{Datum, Frame, Record, Shape, Slot, columns_of, shared};
-use super::{Planned, sight};
+use super::frame::{Datum, Frame, Record, Slot, SlotType, row_type_columns, shared_columns};
+use super::{Planned, snapshot_mode};
 use crate::exec::{Exec, Flow, Stop};
 use rowlock_sql_postgres::parse::plpgsql::{
-    Block, Declaration, DeclaredAs, Diagnostic, Fragment, Into, Rows, Step, Target,
+    Block, Declaration, DeclaredAs, Diagnostic, Fragment, Into, RowSource, Stmt, Target,
 };
 use rowlock_sql_postgres::plan::catalog::Relation;
 use rowlock_sql_postgres::plan::expr::{Expr, Volatility};
@@ -20,13 +20,13 @@ use rowlock_sql_postgres::plan::variables::Variables;
 use rowlock_sql_postgres::plan::{PlanKind, variable_type, walk};
 
 /// How many rows of a loop's query are fetched at once: first, and later.
-const FETCHED: (usize, usize) = (10, 50);
+const FETCH_BATCH_SIZES: (usize, usize) = (10, 50);
 
 /// Where a function goes on after a statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Go {
+pub(super) enum Control {
     /// With the next one.
-    On,
+    Next,
     /// After the loop or block of this label, or after the innermost loop.
     Exit(Option<Arc<str>>),
     /// With the next round of the loop.
@@ -36,17 +36,21 @@ pub(super) enum Go {
 }
 
 /// The result of an expression.
-struct Computed {
+struct TypedValue {
     value: Value,
     ty: Type,
 }
 
 impl Exec<'_> {
     /// Runs the body of a function.
-    pub(super) fn whole_block(&mut self, frame: &mut Frame<'_>, block: &Block) -> Result<(), Stop> {
-        match self.block(frame, block)? {
-            Go::On | Go::Return => Ok(()),
-            Go::Exit(_) | Go::Continue(_) => Err(DbError::postgres(
+    pub(super) fn exec_function_body(
+        &mut self,
+        frame: &mut Frame<'_>,
+        block: &Block,
+    ) -> Result<(), Stop> {
+        match self.exec_block(frame, block)? {
+            Control::Next | Control::Return => Ok(()),
+            Control::Exit(_) | Control::Continue(_) => Err(DbError::postgres(
                 "42601",
                 "EXIT cannot be used outside a loop, unless it has a label",
             )
@@ -54,19 +58,23 @@ impl Exec<'_> {
         }
     }
 
-    pub(super) fn block(&mut self, frame: &mut Frame<'_>, block: &Block) -> Result<Go, Stop> {
+    pub(super) fn exec_block(
+        &mut self,
+        frame: &mut Frame<'_>,
+        block: &Block,
+    ) -> Result<Control, Stop> {
         let outer = frame.state.slots.len();
         for declaration in &block.declarations {
             self.declare(frame, block, declaration)?;
         }
-        let go = if block.handlers.is_empty() {
-            self.steps(frame, &block.body)?
+        let control = if block.handlers.is_empty() {
+            self.exec_stmts(frame, &block.body)?
         } else {
-            self.guarded(frame, block)?
+            self.exec_exception_block(frame, block)?
         };
         frame.state.slots.truncate(outer);
-        Ok(match go {
-            Go::Exit(Some(label)) if block.label.as_ref() == Some(&label) => Go::On,
+        Ok(match control {
+            Control::Exit(Some(label)) if block.label.as_ref() == Some(&label) => Control::Next,
             other => other,
         })
     }
@@ -77,12 +85,12 @@ impl Exec<'_> {
         block: &Block,
         declaration: &Declaration,
     ) -> Result<(), Stop> {
-        let shape = self.declared_shape(frame, &declaration.ty)?;
+        let shape = self.resolve_slot_type(frame, &declaration.ty)?;
         let mut slot = Slot {
             qualifier: block.label.clone(),
             name: Arc::clone(&declaration.name),
             value: match shape {
-                Shape::Record | Shape::Row(_) => Datum::Record(None),
+                SlotType::Record | SlotType::Row(_) => Datum::Record(None),
                 _ => Datum::Value(Value::Null),
             },
             shape,
@@ -91,13 +99,13 @@ impl Exec<'_> {
         };
         let at = frame.state.slots.len();
         if let Some(default) = &declaration.default {
-            if let Some(Datum::Record(record)) = frame.row_named(default)
-                && matches!(slot.shape, Shape::Record | Shape::Row(_))
+            if let Some(Datum::Record(record)) = frame.row_variable(default)
+                && matches!(slot.shape, SlotType::Record | SlotType::Row(_))
             {
                 frame.state.slots.push(slot);
                 self.assign_row(frame, at, record)?;
             } else {
-                let computed = self.computed(frame, default)?;
+                let computed = self.eval_fragment(frame, default)?;
                 // The default cannot refer to the variable itself.
                 slot.not_null = declaration.not_null;
                 frame.state.slots.push(slot);
@@ -122,23 +130,23 @@ impl Exec<'_> {
         Ok(())
     }
 
-    fn declared_shape(&mut self, frame: &Frame<'_>, ty: &DeclaredAs) -> Result<Shape, Stop> {
-        let row_of = |exec: &Self, name: &str| match exec.schema.named(name) {
-            Some(Relation::Table(table)) => Some(Shape::Row(columns_of(&table))),
+    fn resolve_slot_type(&mut self, frame: &Frame<'_>, ty: &DeclaredAs) -> Result<SlotType, Stop> {
+        let row_of = |exec: &Self, name: &str| match exec.schema.resolve_relation(name) {
+            Some(Relation::Table(table)) => Some(SlotType::Row(row_type_columns(&table))),
             _ => None,
         };
         match ty {
-            DeclaredAs::Record => Ok(Shape::Record),
+            DeclaredAs::Record => Ok(SlotType::Record),
             DeclaredAs::RowOf(name) => match row_of(self, name) {
                 Some(shape) => Ok(shape),
                 None => Err(super::errors::undefined_table(name).into()),
             },
             DeclaredAs::ColumnOf(table, column) => {
-                let Some(Relation::Table(found)) = self.schema.named(table) else {
+                let Some(Relation::Table(found)) = self.schema.resolve_relation(table) else {
                     return Err(super::errors::undefined_table(table).into());
                 };
                 match found.column(column) {
-                    Some(at) => Ok(Shape::Value(found.columns[at].declared)),
+                    Some(at) => Ok(SlotType::Value(found.columns[at].declared)),
                     None => Err(DbError::postgres(
                         "42703",
                         format!("column \"{column}\" of relation \"{table}\" does not exist"),
@@ -146,14 +154,14 @@ impl Exec<'_> {
                     .into()),
                 }
             }
-            DeclaredAs::SameAs(name) => match frame.place_of(name) {
+            DeclaredAs::SameAs(name) => match frame.slot_index(name) {
                 Some(at) => Ok(frame.state.slots[at].shape.clone()),
                 None => Err(
                     DbError::postgres("42704", format!("type \"{name}\" does not exist")).into(),
                 ),
             },
-            DeclaredAs::Alias(name) => match frame.place_of(name) {
-                Some(at) => Ok(Shape::Alias(at)),
+            DeclaredAs::Alias(name) => match frame.slot_index(name) {
+                Some(at) => Ok(SlotType::Alias(at)),
                 None => Err(DbError::postgres(
                     "42704",
                     format!("variable \"{name}\" does not exist"),
@@ -164,74 +172,80 @@ impl Exec<'_> {
                 if let Some(shape) = row_of(self, &ty.to_string().to_ascii_lowercase()) {
                     return Ok(shape);
                 }
-                Ok(Shape::Value(variable_type(ty, &*self.schema)?))
+                Ok(SlotType::Value(variable_type(ty, &*self.schema)?))
             }
         }
     }
 
-    pub(super) fn steps(&mut self, frame: &mut Frame<'_>, steps: &[Step]) -> Result<Go, Stop> {
+    pub(super) fn exec_stmts(
+        &mut self,
+        frame: &mut Frame<'_>,
+        steps: &[Stmt],
+    ) -> Result<Control, Stop> {
         for step in steps {
-            let go = self.step(frame, step)?;
-            if go != Go::On {
-                return Ok(go);
+            let control = self.exec_stmt(frame, step)?;
+            if control != Control::Next {
+                return Ok(control);
             }
         }
-        Ok(Go::On)
+        Ok(Control::Next)
     }
 
-    fn step(&mut self, frame: &mut Frame<'_>, step: &Step) -> Result<Go, Stop> {
+    fn exec_stmt(&mut self, frame: &mut Frame<'_>, step: &Stmt) -> Result<Control, Stop> {
         match step {
-            Step::Nothing => {}
-            Step::Assign(target, value) => self.assignment(frame, target, value)?,
-            Step::Perform(query) => {
-                let count = self.run_text(frame, query, &mut |_, _| Ok(Flow::More))?.0;
+            Stmt::Null => {}
+            Stmt::Assign(target, value) => self.exec_assign(frame, target, value)?,
+            Stmt::Perform(query) => {
+                let count = self
+                    .run_fragment(frame, query, &mut |_, _| Ok(Flow::Continue))?
+                    .0;
                 frame.set_found(count > 0);
             }
-            Step::Sql(text, into) => self.sql_step(frame, text, into.as_ref())?,
-            Step::Execute {
+            Stmt::Sql(text, into) => self.exec_sql_stmt(frame, text, into.as_ref())?,
+            Stmt::Execute {
                 command,
                 into,
                 using,
-            } => self.execute(frame, command, into.as_ref(), using)?,
-            Step::If {
+            } => self.exec_dynamic(frame, command, into.as_ref(), using)?,
+            Stmt::If {
                 branches,
                 otherwise,
                 case,
             } => {
                 for (condition, body) in branches {
-                    if self.condition(frame, condition)? {
-                        return self.steps(frame, body);
+                    if self.eval_condition(frame, condition)? {
+                        return self.exec_stmts(frame, body);
                     }
                 }
                 return match otherwise {
-                    Some(body) => self.steps(frame, body),
+                    Some(body) => self.exec_stmts(frame, body),
                     None if *case => Err(DbError::postgres("20000", "case not found").into()),
-                    None => Ok(Go::On),
+                    None => Ok(Control::Next),
                 };
             }
-            Step::Block(block) => return self.block(frame, block),
-            Step::Loop {
+            Stmt::Block(block) => return self.exec_block(frame, block),
+            Stmt::Loop {
                 label,
                 condition,
                 body,
             } => loop {
                 if let Some(condition) = condition
-                    && !self.condition(frame, condition)?
+                    && !self.eval_condition(frame, condition)?
                 {
-                    return Ok(Go::On);
+                    return Ok(Control::Next);
                 }
-                if let Some(go) = round(self.steps(frame, body)?, label.as_ref()) {
-                    return Ok(go);
+                if let Some(control) = loop_outcome(self.exec_stmts(frame, body)?, label.as_ref()) {
+                    return Ok(control);
                 }
             },
-            Step::Count { .. } => return self.count(frame, step),
-            Step::ForEach {
+            Stmt::ForRange { .. } => return self.exec_integer_for(frame, step),
+            Stmt::ForEach {
                 label,
                 target,
                 array,
                 body,
             } => {
-                let Computed { value, ty } = self.computed(frame, array)?;
+                let TypedValue { value, ty } = self.eval_fragment(frame, array)?;
                 let (Value::Array(items), Type::Array(element)) = (&value, ty) else {
                     return Err(
                         DbError::postgres("22004", "FOREACH expression must not be null").into(),
@@ -241,48 +255,54 @@ impl Exec<'_> {
                 for item in items.iter() {
                     any = true;
                     self.assign(frame, target, item.clone(), *element)?;
-                    if let Some(go) = round(self.steps(frame, body)?, label.as_ref()) {
+                    if let Some(control) =
+                        loop_outcome(self.exec_stmts(frame, body)?, label.as_ref())
+                    {
                         frame.set_found(true);
-                        return Ok(go);
+                        return Ok(control);
                     }
                 }
                 frame.set_found(any);
             }
-            Step::ForRows {
+            Stmt::ForRows {
                 label,
                 targets,
                 rows,
                 body,
-            } => return self.for_rows(frame, label.as_ref(), targets, rows, body),
-            Step::Leave { again, label, when } => {
+            } => return self.exec_query_for(frame, label.as_ref(), targets, rows, body),
+            Stmt::Exit {
+                is_continue: again,
+                label,
+                when,
+            } => {
                 if let Some(when) = when
-                    && !self.condition(frame, when)?
+                    && !self.eval_condition(frame, when)?
                 {
-                    return Ok(Go::On);
+                    return Ok(Control::Next);
                 }
                 return Ok(if *again {
-                    Go::Continue(label.clone())
+                    Control::Continue(label.clone())
                 } else {
-                    Go::Exit(label.clone())
+                    Control::Exit(label.clone())
                 });
             }
-            Step::Return(value) => {
-                self.returns(frame, value.as_ref())?;
-                return Ok(Go::Return);
+            Stmt::Return(value) => {
+                self.exec_return(frame, value.as_ref())?;
+                return Ok(Control::Return);
             }
-            Step::ReturnNext(value) => self.return_next(frame, value.as_ref())?,
-            Step::ReturnQuery(rows) => self.return_query(frame, rows)?,
-            Step::Raise(raise) => self.raise(frame, raise)?,
-            Step::Assert(condition, message) => {
-                if !self.condition(frame, condition)? {
+            Stmt::ReturnNext(value) => self.return_next(frame, value.as_ref())?,
+            Stmt::ReturnQuery(rows) => self.return_query(frame, rows)?,
+            Stmt::Raise(raise) => self.raise(frame, raise)?,
+            Stmt::Assert(condition, message) => {
+                if !self.eval_condition(frame, condition)? {
                     let message = match message {
-                        Some(message) => self.text_of(frame, message)?,
+                        Some(message) => self.eval_fragment_text(frame, message)?,
                         None => "assertion failed".to_owned(),
                     };
                     return Err(DbError::postgres("P0004", message).into());
                 }
             }
-            Step::Diagnose(items) => {
+            Stmt::GetDiagnostics(items) => {
                 for (target, item) in items {
                     let text = |text: &str| (Value::text(text), Type::Text);
                     let caught = frame.caught.last();
@@ -310,43 +330,46 @@ impl Exec<'_> {
                 }
             }
         }
-        Ok(Go::On)
+        Ok(Control::Next)
     }
 
-    fn assignment(
+    fn exec_assign(
         &mut self,
         frame: &mut Frame<'_>,
         target: &Target,
         value: &Fragment,
     ) -> Result<(), Stop> {
         if let Target::Variable(name) = target
-            && let Some(at) = frame.place_of(name)
-            && matches!(frame.state.slots[at].shape, Shape::Record | Shape::Row(_))
+            && let Some(at) = frame.slot_index(name)
+            && matches!(
+                frame.state.slots[at].shape,
+                SlotType::Record | SlotType::Row(_)
+            )
         {
-            if let Some(Datum::Record(record)) = frame.row_named(value) {
+            if let Some(Datum::Record(record)) = frame.row_variable(value) {
                 return self.assign_row(frame, at, record);
             }
-            return self.row_assignment(frame, at, target, value);
+            return self.exec_row_assign(frame, at, target, value);
         }
-        let Computed { value, ty } = self.computed(frame, value)?;
+        let TypedValue { value, ty } = self.eval_fragment(frame, value)?;
         self.assign(frame, target, value, ty)
     }
 
     /// Assigns what is not simply another row variable to a row variable: NULL, or `ROW(..)`.
-    fn row_assignment(
+    fn exec_row_assign(
         &mut self,
         frame: &mut Frame<'_>,
         at: usize,
         target: &Target,
         value: &Fragment,
     ) -> Result<(), Stop> {
-        let planned = self.fragment(frame, value)?;
+        let planned = self.plan_fragment(frame, value)?;
         let (_, _, values) = frame.parameters();
         if let PlanKind::Query(query) = &planned.0.plan.kind
             && let Body::Select(select) = &query.body
             && let [Expr::Record(fields)] = &select.targets[..]
         {
-            let around = super::Around {
+            let around = super::OuterScope {
                 params: &values,
                 outer: None,
             };
@@ -366,12 +389,12 @@ impl Exec<'_> {
             };
             return self.assign_row(frame, at, Some(record));
         }
-        let Computed { value, ty } = self.computed(frame, value)?;
+        let TypedValue { value, ty } = self.eval_fragment(frame, value)?;
         self.assign(frame, target, value, ty)
     }
 
-    fn count(&mut self, frame: &mut Frame<'_>, step: &Step) -> Result<Go, Stop> {
-        let Step::Count {
+    fn exec_integer_for(&mut self, frame: &mut Frame<'_>, step: &Stmt) -> Result<Control, Stop> {
+        let Stmt::ForRange {
             label,
             variable,
             reverse,
@@ -383,10 +406,10 @@ impl Exec<'_> {
         else {
             unreachable!("called for this statement only")
         };
-        let from = self.bound_of(frame, from, "lower bound")?;
-        let to = self.bound_of(frame, to, "upper bound")?;
+        let from = self.eval_loop_bound(frame, from, "lower bound")?;
+        let to = self.eval_loop_bound(frame, to, "upper bound")?;
         let by = match by {
-            Some(by) => self.bound_of(frame, by, "BY value")?,
+            Some(by) => self.eval_loop_bound(frame, by, "BY value")?,
             None => 1,
         };
         if by <= 0 {
@@ -403,12 +426,12 @@ impl Exec<'_> {
         });
         let mut at = from;
         let mut any = false;
-        let mut left = Go::On;
+        let mut left = Control::Next;
         while if *reverse { at >= to } else { at <= to } {
             any = true;
             frame.state.slots[outer].value = Datum::Value(Value::Int(at));
-            if let Some(go) = round(self.steps(frame, body)?, label.as_ref()) {
-                left = go;
+            if let Some(control) = loop_outcome(self.exec_stmts(frame, body)?, label.as_ref()) {
+                left = control;
                 break;
             }
             at += if *reverse { -by } else { by };
@@ -418,14 +441,14 @@ impl Exec<'_> {
         Ok(left)
     }
 
-    fn bound_of(
+    fn eval_loop_bound(
         &mut self,
         frame: &mut Frame<'_>,
         text: &Fragment,
         what: &str,
     ) -> Result<i64, Stop> {
-        let Computed { value, ty } = self.computed(frame, text)?;
-        match self.assignable(&value, ty, Type::Int4.into())? {
+        let TypedValue { value, ty } = self.eval_fragment(frame, text)?;
+        match self.coerce_for_assignment(&value, ty, Type::Int4.into())? {
             Value::Int(n) => Ok(n),
             _ => {
                 Err(DbError::postgres("22004", format!("{what} of FOR loop cannot be null")).into())
@@ -433,43 +456,44 @@ impl Exec<'_> {
         }
     }
 
-    fn for_rows(
+    fn exec_query_for(
         &mut self,
         frame: &mut Frame<'_>,
         label: Option<&Arc<str>>,
         targets: &[Target],
-        rows: &Rows,
-        body: &[Step],
-    ) -> Result<Go, Stop> {
+        rows: &RowSource,
+        body: &[Stmt],
+    ) -> Result<Control, Stop> {
         let (planned, values) = self.rows_plan(frame, rows)?;
-        let columns = shared(&planned.plan.columns);
-        let how = sight(frame.routine);
-        let mut left = Go::On;
+        let columns = shared_columns(&planned.plan.columns);
+        let how = snapshot_mode(frame.routine);
+        let mut left = Control::Next;
         let mut any = false;
         let mut fetched: Vec<Row> = Vec::new();
-        let mut wanted = FETCHED.0;
+        let mut batch_size = FETCH_BATCH_SIZES.0;
         // The body runs between two fetches, while the query is half done.
-        let mut rounds = |exec: &mut Exec<'_>, fetched: &mut Vec<Row>| -> Result<Flow, Stop> {
-            for row in fetched.drain(..) {
-                any = true;
-                exec.assign_targets(frame, targets, &columns, Some(&row))?;
-                if let Some(go) = round(exec.steps(frame, body)?, label) {
-                    left = go;
-                    return Ok(Flow::Enough);
+        let mut run_iterations =
+            |exec: &mut Exec<'_>, fetched: &mut Vec<Row>| -> Result<Flow, Stop> {
+                for row in fetched.drain(..) {
+                    any = true;
+                    exec.assign_targets(frame, targets, &columns, Some(&row))?;
+                    if let Some(control) = loop_outcome(exec.exec_stmts(frame, body)?, label) {
+                        left = control;
+                        return Ok(Flow::Done);
+                    }
                 }
-            }
-            Ok(Flow::More)
-        };
-        self.nested_plan(&planned, &values, how, &mut |exec, row| {
+                Ok(Flow::Continue)
+            };
+        self.run_nested_plan(&planned, &values, how, &mut |exec, row| {
             fetched.push(row);
-            if fetched.len() < wanted {
-                return Ok(Flow::More);
+            if fetched.len() < batch_size {
+                return Ok(Flow::Continue);
             }
-            wanted = FETCHED.1;
+            batch_size = FETCH_BATCH_SIZES.1;
             let info = Rc::default();
-            exec.in_statement(info, |exec| rounds(exec, &mut fetched))
+            exec.in_statement(info, |exec| run_iterations(exec, &mut fetched))
         })?;
-        rounds(self, &mut fetched)?;
+        run_iterations(self, &mut fetched)?;
         frame.set_found(any);
         Ok(left)
     }
@@ -478,15 +502,15 @@ impl Exec<'_> {
     fn rows_plan(
         &mut self,
         frame: &mut Frame<'_>,
-        rows: &Rows,
+        rows: &RowSource,
     ) -> Result<(Rc<Planned>, Vec<Value>), Stop> {
         match rows {
-            Rows::Query(text) => self.fragment(frame, text),
-            Rows::Execute(command, using) => self.dynamic(frame, command, using),
+            RowSource::Query(text) => self.plan_fragment(frame, text),
+            RowSource::Execute(command, using) => self.plan_dynamic(frame, command, using),
         }
     }
 
-    fn returns(&mut self, frame: &mut Frame<'_>, value: Option<&Fragment>) -> Result<(), Stop> {
+    fn exec_return(&mut self, frame: &mut Frame<'_>, value: Option<&Fragment>) -> Result<(), Stop> {
         let Some(value) = value else {
             let must = !matches!(frame.routine.returns, Returns::Void | Returns::Rows(_))
                 && frame.routine.outputs.is_empty();
@@ -497,11 +521,11 @@ impl Exec<'_> {
             }
             return Ok(());
         };
-        if let Some(record) = frame.row_named(value) {
+        if let Some(record) = frame.row_variable(value) {
             frame.state.returned = Some((record, Type::Record));
             return Ok(());
         }
-        let Computed { value, ty } = self.computed(frame, value)?;
+        let TypedValue { value, ty } = self.eval_fragment(frame, value)?;
         frame.state.returned = Some((Datum::Value(value), ty));
         Ok(())
     }
@@ -524,7 +548,7 @@ impl Exec<'_> {
                 });
                 values.collect()
             }
-            Some(text) => match frame.row_named(text) {
+            Some(text) => match frame.row_variable(text) {
                 Some(Datum::Record(record)) => {
                     let record = record.unwrap_or(Record {
                         columns: Arc::clone(&columns),
@@ -533,11 +557,11 @@ impl Exec<'_> {
                     let from: Vec<Type> = record.columns.iter().map(|c| c.ty).collect();
                     let nulls: Row = vec![Value::Null; columns.len()].into();
                     let row = record.row.unwrap_or(nulls);
-                    self.row_as(&row, &from, &columns)?
+                    self.coerce_result_row(&row, &from, &columns)?
                 }
                 _ => {
-                    let Computed { value, ty } = self.computed(frame, text)?;
-                    self.row_as(&[value].into(), &[ty], &columns)?
+                    let TypedValue { value, ty } = self.eval_fragment(frame, text)?;
+                    self.coerce_result_row(&[value].into(), &[ty], &columns)?
                 }
             },
         };
@@ -565,7 +589,7 @@ impl Exec<'_> {
                     return Ok(Some(vec![Value::Null; columns.len()].into()));
                 };
                 let from: Vec<Type> = record.columns.iter().map(|c| c.ty).collect();
-                self.row_as(row, &from, columns).map(Some)
+                self.coerce_result_row(row, &from, columns).map(Some)
             }
             Some((Datum::Value(_), Type::Record)) => {
                 Err(DbError::unsupported("RETURN of a row that is not a variable", None).into())
@@ -579,7 +603,12 @@ impl Exec<'_> {
         }
     }
 
-    fn row_as(&mut self, row: &Row, from: &[Type], columns: &[OutputColumn]) -> Result<Row, Stop> {
+    fn coerce_result_row(
+        &mut self,
+        row: &Row,
+        from: &[Type],
+        columns: &[OutputColumn],
+    ) -> Result<Row, Stop> {
         if row.len() != columns.len() {
             return Err(DbError::postgres(
                 "42804",
@@ -589,12 +618,12 @@ impl Exec<'_> {
         }
         let mut values = Vec::with_capacity(columns.len());
         for ((value, from), column) in row.iter().zip(from).zip(columns) {
-            values.push(self.assignable(value, *from, column.ty.into())?);
+            values.push(self.coerce_for_assignment(value, *from, column.ty.into())?);
         }
         Ok(values.into())
     }
 
-    fn return_query(&mut self, frame: &mut Frame<'_>, rows: &Rows) -> Result<(), Stop> {
+    fn return_query(&mut self, frame: &mut Frame<'_>, rows: &RowSource) -> Result<(), Stop> {
         let Returns::Rows(columns) = &frame.routine.returns else {
             return Err(DbError::postgres(
                 "42804",
@@ -605,27 +634,32 @@ impl Exec<'_> {
         let columns = Arc::clone(columns);
         let (planned, values) = self.rows_plan(frame, rows)?;
         let mut found = Vec::new();
-        self.nested_plan(&planned, &values, sight(frame.routine), &mut |_, row| {
-            found.push(row);
-            Ok(Flow::More)
-        })?;
+        self.run_nested_plan(
+            &planned,
+            &values,
+            snapshot_mode(frame.routine),
+            &mut |_, row| {
+                found.push(row);
+                Ok(Flow::Continue)
+            },
+        )?;
         let from: Vec<Type> = planned.plan.columns.iter().map(|c| c.ty).collect();
         frame.set_found(!found.is_empty());
         frame.state.row_count = found.len() as u64;
         for row in found {
-            let row = self.row_as(&row, &from, &columns)?;
+            let row = self.coerce_result_row(&row, &from, &columns)?;
             frame.state.rows.push(row);
         }
         Ok(())
     }
 
-    fn sql_step(
+    fn exec_sql_stmt(
         &mut self,
         frame: &mut Frame<'_>,
         text: &Fragment,
         into: Option<&Into>,
     ) -> Result<(), Stop> {
-        let (planned, values) = self.fragment(frame, text)?;
+        let (planned, values) = self.plan_fragment(frame, text)?;
         let writes = matches!(planned.plan.kind, PlanKind::Write(_));
         let Some(into) = into else {
             if !planned.plan.columns.is_empty() {
@@ -633,15 +667,16 @@ impl Exec<'_> {
                     DbError::postgres("42601", "query has no destination for result data").into(),
                 );
             }
-            let how = sight(frame.routine);
-            let count = self.nested_plan(&planned, &values, how, &mut |_, _| Ok(Flow::More))?;
+            let how = snapshot_mode(frame.routine);
+            let count =
+                self.run_nested_plan(&planned, &values, how, &mut |_, _| Ok(Flow::Continue))?;
             frame.set_found(count > 0);
             frame.state.row_count = count;
             return Ok(());
         };
         let strict = into.strict || writes;
-        let most = if strict { 2 } else { 1 };
-        let rows = self.fetch(frame, &planned, &values, most)?;
+        let max_rows = if strict { 2 } else { 1 };
+        let rows = self.fetch(frame, &planned, &values, max_rows)?;
         if rows.len() > 1 && strict {
             return Err(DbError::postgres("P0003", "query returned more than one row").into());
         }
@@ -650,7 +685,7 @@ impl Exec<'_> {
         }
         frame.set_found(!rows.is_empty());
         frame.state.row_count = rows.len() as u64;
-        let columns = shared(&planned.plan.columns);
+        let columns = shared_columns(&planned.plan.columns);
         self.assign_targets(frame, &into.targets, &columns, rows.first())
     }
 
@@ -660,31 +695,37 @@ impl Exec<'_> {
         frame: &Frame<'_>,
         planned: &Planned,
         values: &[Value],
-        most: usize,
+        max_rows: usize,
     ) -> Result<Vec<Row>, Stop> {
         let mut rows = Vec::new();
-        self.nested_plan(planned, values, sight(frame.routine), &mut |_, row| {
-            rows.push(row);
-            Ok(if rows.len() >= most {
-                Flow::Enough
-            } else {
-                Flow::More
-            })
-        })?;
+        self.run_nested_plan(
+            planned,
+            values,
+            snapshot_mode(frame.routine),
+            &mut |_, row| {
+                rows.push(row);
+                Ok(if rows.len() >= max_rows {
+                    Flow::Done
+                } else {
+                    Flow::Continue
+                })
+            },
+        )?;
         Ok(rows)
     }
 
-    fn execute(
+    fn exec_dynamic(
         &mut self,
         frame: &mut Frame<'_>,
         command: &Fragment,
         into: Option<&Into>,
         using: &[Fragment],
     ) -> Result<(), Stop> {
-        let (planned, values) = self.dynamic(frame, command, using)?;
+        let (planned, values) = self.plan_dynamic(frame, command, using)?;
         let Some(into) = into else {
-            let how = sight(frame.routine);
-            let count = self.nested_plan(&planned, &values, how, &mut |_, _| Ok(Flow::More))?;
+            let how = snapshot_mode(frame.routine);
+            let count =
+                self.run_nested_plan(&planned, &values, how, &mut |_, _| Ok(Flow::Continue))?;
             frame.state.row_count = count;
             return Ok(());
         };
@@ -696,18 +737,18 @@ impl Exec<'_> {
             return Err(DbError::postgres("P0002", "query returned no rows").into());
         }
         frame.state.row_count = rows.len() as u64;
-        let columns = shared(&planned.plan.columns);
+        let columns = shared_columns(&planned.plan.columns);
         self.assign_targets(frame, &into.targets, &columns, rows.first())
     }
 
     /// The plan of a command that is computed, and its parameters.
-    fn dynamic(
+    fn plan_dynamic(
         &mut self,
         frame: &mut Frame<'_>,
         command: &Fragment,
         using: &[Fragment],
     ) -> Result<(Rc<Planned>, Vec<Value>), Stop> {
-        let Computed { value, ty } = self.computed(frame, command)?;
+        let TypedValue { value, ty } = self.eval_fragment(frame, command)?;
         if value.is_null() {
             return Err(
                 DbError::postgres("22004", "query string argument of EXECUTE is null").into(),
@@ -716,7 +757,7 @@ impl Exec<'_> {
         let text: Arc<str> = output::text(&value, ty).into();
         let (mut types, mut values) = (Vec::new(), Vec::new());
         for value in using {
-            let computed = self.computed(frame, value)?;
+            let computed = self.eval_fragment(frame, value)?;
             types.push(computed.ty);
             values.push(computed.value);
         }
@@ -725,37 +766,37 @@ impl Exec<'_> {
             columns_first: true,
             numbered: types.len(),
         };
-        Ok((self.planned(&text, &types, &variables)?, values))
+        Ok((self.plan_body_statement(&text, &types, &variables)?, values))
     }
 
     /// The plan of a piece of SQL with the variables in sight, and their values.
-    fn fragment(
+    fn plan_fragment(
         &mut self,
         frame: &Frame<'_>,
         text: &Fragment,
     ) -> Result<(Rc<Planned>, Vec<Value>), Stop> {
         let (variables, types, values) = frame.parameters();
-        Ok((self.planned(text, &types, &variables)?, values))
+        Ok((self.plan_body_statement(text, &types, &variables)?, values))
     }
 
-    fn run_text(
+    fn run_fragment(
         &mut self,
         frame: &Frame<'_>,
         text: &Fragment,
         sink: super::RowSink<'_>,
     ) -> Result<(u64, Rc<Planned>), Stop> {
-        let (planned, values) = self.fragment(frame, text)?;
-        let count = self.nested_plan(&planned, &values, sight(frame.routine), sink)?;
+        let (planned, values) = self.plan_fragment(frame, text)?;
+        let count = self.run_nested_plan(&planned, &values, snapshot_mode(frame.routine), sink)?;
         Ok((count, planned))
     }
 
-    pub(super) fn condition(
+    pub(super) fn eval_condition(
         &mut self,
         frame: &mut Frame<'_>,
         text: &Fragment,
     ) -> Result<bool, Stop> {
-        let Computed { value, ty } = self.computed(frame, text)?;
-        let value = self.assignable(&value, ty, Type::Bool.into())?;
+        let TypedValue { value, ty } = self.eval_fragment(frame, text)?;
+        let value = self.coerce_for_assignment(&value, ty, Type::Bool.into())?;
         Ok(value == Value::Bool(true))
     }
 
@@ -765,17 +806,25 @@ impl Exec<'_> {
         frame: &mut Frame<'_>,
         text: &Fragment,
     ) -> Result<Option<String>, Stop> {
-        let Computed { value, ty } = self.computed(frame, text)?;
+        let TypedValue { value, ty } = self.eval_fragment(frame, text)?;
         Ok((!value.is_null()).then(|| output::text(&value, ty)))
     }
 
-    fn text_of(&mut self, frame: &mut Frame<'_>, text: &Fragment) -> Result<String, Stop> {
+    fn eval_fragment_text(
+        &mut self,
+        frame: &mut Frame<'_>,
+        text: &Fragment,
+    ) -> Result<String, Stop> {
         Ok(self.text_or_null(frame, text)?.unwrap_or_default())
     }
 
     /// The value of an expression.
-    fn computed(&mut self, frame: &mut Frame<'_>, text: &Fragment) -> Result<Computed, Stop> {
-        let (planned, values) = self.fragment(frame, text)?;
+    fn eval_fragment(
+        &mut self,
+        frame: &mut Frame<'_>,
+        text: &Fragment,
+    ) -> Result<TypedValue, Stop> {
+        let (planned, values) = self.plan_fragment(frame, text)?;
         let columns = &planned.plan.columns;
         let [column] = &columns[..] else {
             return Err(DbError::postgres(
@@ -786,15 +835,15 @@ impl Exec<'_> {
         };
         let ty = column.ty;
         if let PlanKind::Query(query) = &planned.plan.kind
-            && let Some(expr) = simple(query)
+            && let Some(expr) = as_simple_expr(query)
             && walk::volatility(expr) == Volatility::Immutable
         {
-            let around = super::Around {
+            let around = super::OuterScope {
                 params: &values,
                 outer: None,
             };
             let value = self.evaluate(expr, &[], around)?;
-            return Ok(Computed { value, ty });
+            return Ok(TypedValue { value, ty });
         }
         let rows = self.fetch(frame, &planned, &values, 2)?;
         if rows.len() > 1 {
@@ -806,7 +855,7 @@ impl Exec<'_> {
             .into());
         }
         let value = rows.first().and_then(|row| row.first().cloned());
-        Ok(Computed {
+        Ok(TypedValue {
             value: value.unwrap_or(Value::Null),
             ty,
         })
@@ -814,18 +863,18 @@ impl Exec<'_> {
 }
 
 /// What a round of a loop leads to: `None` is the next round.
-fn round(go: Go, label: Option<&Arc<str>>) -> Option<Go> {
-    match go {
-        Go::On | Go::Continue(None) => None,
-        Go::Exit(None) => Some(Go::On),
-        Go::Exit(Some(l)) if Some(&l) == label => Some(Go::On),
-        Go::Continue(Some(l)) if Some(&l) == label => None,
+fn loop_outcome(control: Control, label: Option<&Arc<str>>) -> Option<Control> {
+    match control {
+        Control::Next | Control::Continue(None) => None,
+        Control::Exit(None) => Some(Control::Next),
+        Control::Exit(Some(l)) if Some(&l) == label => Some(Control::Next),
+        Control::Continue(Some(l)) if Some(&l) == label => None,
         other => Some(other),
     }
 }
 
 /// The expression of a `SELECT` that is nothing but one.
-fn simple(query: &Query) -> Option<&Expr> {
+fn as_simple_expr(query: &Query) -> Option<&Expr> {
     let plain = query.with.is_empty()
         && query.sort.is_empty()
         && query.limit.is_none()

@@ -3,28 +3,30 @@
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
-use super::DATABASE;
-use crate::session::state::{Block, SessionState, Waiting};
-use crate::txn::two_phase::is_seat;
+use super::DATABASE_OID;
+use crate::session::state::{BlockState, SessionState, WaitReason};
+use crate::txn::two_phase::is_dummy_session;
 use crate::{Store, Tag, pid};
 
 /// How much of a text is shown, in bytes (`track_activity_query_size`, less the end of the text).
-const QUERY_SIZE: usize = 1_023;
+const MAX_QUERY_LEN: usize = 1_023;
 
 /// The rows, by session; `reader` is the one that looks.
 pub(super) fn rows(store: &Store, reader: SessionId) -> Vec<Value> {
     store
         .sessions()
-        .filter(|session| !is_seat(*session) && store.session(*session).gone.is_none())
+        .filter(|session| {
+            !is_dummy_session(*session) && store.session(*session).terminated.is_none()
+        })
         .map(|session| row(store, session, session == reader))
         .collect()
 }
 
-fn row(store: &Store, session: SessionId, reads: bool) -> Value {
+fn row(store: &Store, session: SessionId, is_reader: bool) -> Value {
     let state = store.session(session);
-    let active = reads || state.flight.is_some();
+    let active = is_reader || state.pending.is_some();
     let mut row = vec![Value::Null; 22];
-    row[0] = Value::Int(DATABASE);
+    row[0] = Value::Int(DATABASE_OID);
     row[1] = Value::text("rowlock");
     row[2] = Value::Int(pid(session));
     row[4] = Value::Int(10);
@@ -47,14 +49,14 @@ fn row(store: &Store, session: SessionId, reads: bool) -> Value {
         row[12] = Value::TimestampTz(activity.query_micros);
     }
     row[13] = Value::TimestampTz(activity.change_micros);
-    let (kind, event) = waits_for(store, session, state, reads);
+    let (kind, event) = wait_event(store, session, state, is_reader);
     row[14] = kind.map_or(Value::Null, Value::text);
     row[15] = event.map_or(Value::Null, Value::text);
     row[16] = Value::text(match state.block {
         _ if active => "active",
-        Block::Idle | Block::Implicit => "idle",
-        Block::Open => "idle in transaction",
-        Block::Failed => "idle in transaction (aborted)",
+        BlockState::Idle | BlockState::Implicit => "idle",
+        BlockState::Open => "idle in transaction",
+        BlockState::Failed => "idle in transaction (aborted)",
     });
     let xact = store.xact(session);
     if let Some(level) = xact.levels.first().filter(|level| level.has_own_xid) {
@@ -63,25 +65,27 @@ fn row(store: &Store, session: SessionId, reads: bool) -> Value {
     if let Some(xmin) = xact.xmin {
         row[18] = Value::Int(i64::from(xmin.0));
     }
-    row[20] = Value::text(shown(activity.query.as_deref().unwrap_or_default()));
+    row[20] = Value::text(truncate_query(
+        activity.query.as_deref().unwrap_or_default(),
+    ));
     row[21] = Value::text("client backend");
     Value::Array(row.into())
 }
 
 /// `wait_event_type` and `wait_event` (manual, tables 28.4 to 28.13).
-fn waits_for(
+fn wait_event(
     store: &Store,
     session: SessionId,
     state: &SessionState,
-    reads: bool,
+    is_reader: bool,
 ) -> (Option<&'static str>, Option<&'static str>) {
-    let event = match state.flight.as_ref().map(|flight| &flight.waiting) {
-        None if reads => return (None, None),
-        None | Some(Waiting::Nothing(_)) => ("Client", "ClientRead"),
-        Some(Waiting::Pause(_)) => return (None, None),
-        Some(Waiting::Safety) => ("IPC", "SafeSnapshot"),
-        Some(Waiting::Sleep(_)) => ("Timeout", "PgSleep"),
-        Some(Waiting::Lock) => match store.awaited(session) {
+    let event = match state.pending.as_ref().map(|flight| &flight.waiting) {
+        None if is_reader => return (None, None),
+        None | Some(WaitReason::Interrupted(_)) => ("Client", "ClientRead"),
+        Some(WaitReason::Pause(_)) => return (None, None),
+        Some(WaitReason::SafeSnapshot) => ("IPC", "SafeSnapshot"),
+        Some(WaitReason::Sleep(_)) => ("Timeout", "PgSleep"),
+        Some(WaitReason::Lock) => match store.awaited_lock(session) {
             // Granted already: it runs.
             None => return (None, None),
             Some(lock) => {
@@ -100,8 +104,8 @@ fn waits_for(
 }
 
 /// The beginning of a text, as far as it is shown.
-fn shown(query: &str) -> &str {
-    let mut end = query.len().min(QUERY_SIZE);
+fn truncate_query(query: &str) -> &str {
+    let mut end = query.len().min(MAX_QUERY_LEN);
     while !query.is_char_boundary(end) {
         end -= 1;
     }

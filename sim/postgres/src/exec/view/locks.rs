@@ -3,26 +3,26 @@
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 
-use super::DATABASE;
+use super::DATABASE_OID;
 use crate::lock::{is_shared, mode_name};
-use crate::txn::two_phase::is_seat;
+use crate::txn::two_phase::is_dummy_session;
 use crate::{AdvisoryKey, HeldLock, ReadLock, Store, Tag, pid};
 
 /// The rows, in the server's order as far as it has one.
 pub(super) fn rows(store: &Store) -> Vec<Value> {
     let locks = store.locks();
     let reads = store.read_locks();
-    let held = locks.iter().map(|lock| held(store, lock));
-    held.chain(reads.iter().map(read)).collect()
+    let held = locks.iter().map(|lock| heavyweight_lock_row(store, lock));
+    held.chain(reads.iter().map(predicate_lock_row)).collect()
 }
 
 fn int(n: u32) -> Value {
     Value::Int(i64::from(n))
 }
 
-fn held(store: &Store, lock: &HeldLock) -> Value {
+fn heavyweight_lock_row(store: &Store, lock: &HeldLock) -> Value {
     let mut row = vec![Value::Null; 16];
-    let database = Value::Int(DATABASE);
+    let database = Value::Int(DATABASE_OID);
     row[0] = Value::text(match lock.tag {
         Tag::Relation(rel) | Tag::Indexes(rel) => {
             row[1] = if is_shared(rel) { int(0) } else { database };
@@ -57,32 +57,32 @@ fn held(store: &Store, lock: &HeldLock) -> Value {
             "advisory"
         }
     });
-    row[10] = virtual_xid(store.beginner(lock.session));
-    row[11] = process(lock.session, is_seat(lock.session));
+    row[10] = virtual_xid(store.originating_session(lock.session));
+    row[11] = pid_value(lock.session, is_dummy_session(lock.session));
     row[12] = Value::text(mode_name(lock.mode));
     row[13] = Value::Bool(lock.granted);
-    row[14] = Value::Bool(lock.fast);
+    row[14] = Value::Bool(lock.fast_path);
     if !lock.granted
-        && let Some(flight) = &store.session(lock.session).flight
+        && let Some(flight) = &store.session(lock.session).pending
     {
         row[15] = Value::TimestampTz(flight.since_micros);
     }
     Value::Array(row.into())
 }
 
-fn read(lock: &ReadLock) -> Value {
+fn predicate_lock_row(lock: &ReadLock) -> Value {
     let mut row = vec![Value::Null; 16];
     row[0] = Value::text(match (lock.page, lock.item) {
         (None, _) => "relation",
         (Some(_), None) => "page",
         (Some(_), Some(_)) => "tuple",
     });
-    row[1] = Value::Int(DATABASE);
+    row[1] = Value::Int(DATABASE_OID);
     row[2] = int(lock.relation.0);
     row[3] = lock.page.map_or(Value::Null, int);
     row[4] = lock.item.map_or(Value::Null, int);
     row[10] = virtual_xid(lock.session);
-    row[11] = process(lock.session, lock.is_prepared);
+    row[11] = pid_value(lock.session, lock.is_prepared);
     row[12] = Value::text("SIReadLock");
     row[13] = Value::Bool(true);
     row[14] = Value::Bool(false);
@@ -90,7 +90,7 @@ fn read(lock: &ReadLock) -> Value {
 }
 
 /// The process that has a lock; a prepared transaction has none.
-fn process(session: SessionId, is_prepared: bool) -> Value {
+fn pid_value(session: SessionId, is_prepared: bool) -> Value {
     match is_prepared {
         true => Value::Null,
         false => Value::Int(pid(session)),

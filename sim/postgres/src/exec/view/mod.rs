@@ -15,7 +15,7 @@ use rowlock_engine::uncommitted;
 use rowlock_model::{Row, Value};
 
 use super::{Exec, Stop};
-use crate::lock::SHARED;
+use crate::lock::SHARED_RELATIONS;
 use crate::{LockMode, Prepared, RelId, Tag};
 use rowlock_sql_postgres::plan::catalog::{RelationId, VirtualTable};
 use rowlock_sql_postgres::plan::types::Type;
@@ -88,7 +88,7 @@ const VIEWS: [Definition; 3] = [
 ];
 
 /// The number of the only database, as `pg_locks.database` shows it.
-const DATABASE: i64 = 5;
+const DATABASE_OID: i64 = 5;
 
 /// The view with a name.
 pub(crate) fn view(name: &str) -> Option<Arc<VirtualTable>> {
@@ -105,25 +105,25 @@ pub(crate) fn view(name: &str) -> Option<Arc<VirtualTable>> {
 /// The number of a view.
 pub(crate) fn view_id(name: &str) -> Option<RelId> {
     let views = VIEWS.iter().map(|(name, id, _)| (*name, *id));
-    let (_, id) = views.chain(SHARED).find(|(n, _)| *n == name)?;
+    let (_, id) = views.chain(SHARED_RELATIONS).find(|(n, _)| *n == name)?;
     Some(RelationId(id))
 }
 
 /// The name of a view by its number.
 pub(crate) fn view_name(id: RelId) -> Option<Arc<str>> {
     let views = VIEWS.iter().map(|(name, id, _)| (*name, *id));
-    let (name, _) = views.chain(SHARED).find(|(_, n)| *n == id.0)?;
+    let (name, _) = views.chain(SHARED_RELATIONS).find(|(_, n)| *n == id.0)?;
     Some(name.into())
 }
 
 impl Exec<'_> {
     /// The rows of a view now.
     pub(super) fn view_rows(&mut self, view: &VirtualTable) -> Result<Vec<Row>, Stop> {
-        uncommitted::see();
+        uncommitted::mark_observed();
         if view.is_partial {
-            return self.catalog_rows(&view.name).map(unpacked);
+            return self.catalog_rows(&view.name).map(decode_rows);
         }
-        self.store.view_is_read();
+        self.store.record_view_read();
         let Exec {
             run,
             store,
@@ -138,7 +138,7 @@ impl Exec<'_> {
             };
             Ok(Value::Array(rows.into()))
         })?;
-        Ok(unpacked(recorded))
+        Ok(decode_rows(recorded))
     }
 
     /// Whoever looks at views has them locked, and sees that.
@@ -146,12 +146,15 @@ impl Exec<'_> {
         let info = Rc::clone(&self.info);
         for view in &info.views {
             let reads = match &**view {
-                "pg_stat_activity" => SHARED.map(|(_, id)| RelationId(id)).to_vec(),
+                "pg_stat_activity" => SHARED_RELATIONS.map(|(_, id)| RelationId(id)).to_vec(),
                 _ => Vec::new(),
             };
             for relation in view_id(view).into_iter().chain(reads) {
-                self.store
-                    .note_lock(self.session, Tag::Relation(relation), LockMode::AccessShare);
+                self.store.record_lock_for_views(
+                    self.session,
+                    Tag::Relation(relation),
+                    LockMode::AccessShare,
+                );
             }
         }
     }
@@ -169,7 +172,7 @@ fn prepared_row(prepared: &Prepared) -> Value {
 }
 
 /// The rows of a view, as the journal has them.
-fn unpacked(recorded: Value) -> Vec<Row> {
+fn decode_rows(recorded: Value) -> Vec<Row> {
     let Value::Array(rows) = recorded else {
         unreachable!("a view was recorded as {recorded:?}")
     };

@@ -142,7 +142,7 @@ fn constraints(table: &Table) -> Vec<(&Arc<str>, &'static str, &'static str)> {
 }
 
 /// The letter by which `pg_class` tells what a table is.
-fn kind(table: &Table) -> &'static str {
+fn relkind(table: &Table) -> &'static str {
     match table {
         Table { view: Some(_), .. } => "v",
         Table { is_type: true, .. } => "c",
@@ -171,7 +171,7 @@ fn rows(schema: &Schema, name: &str) -> Vec<Value> {
             let mut all = Vec::new();
             for table in schema.tables.values() {
                 let home = namespace(&table.schema);
-                let kind = Value::text(kind(table));
+                let kind = Value::text(relkind(table));
                 all.push(row([id(table.id.0), text(&table.name), home.clone(), kind]));
                 for index in &table.indexes {
                     let kind = Value::text("i");
@@ -292,7 +292,7 @@ fn rows(schema: &Schema, name: &str) -> Vec<Value> {
 impl Exec<'_> {
     /// The rows of a catalog, as the statement found them.
     pub(super) fn catalog_rows(&mut self, name: &str) -> Result<Value, Stop> {
-        if self.keeps_snapshot() {
+        if self.uses_transaction_snapshot() {
             let what = format!("reading {name} above READ COMMITTED");
             return Err(DbError::unsupported(what, None).into());
         }

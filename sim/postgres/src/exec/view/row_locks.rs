@@ -2,7 +2,7 @@
 
 use rowlock_model::{Row, Value};
 
-use super::unpacked;
+use super::decode_rows;
 use crate::exec::{Exec, Stop};
 use crate::{LockMode, LockedRow, errors, pid};
 use rowlock_sql_postgres::plan::catalog::Relation;
@@ -14,11 +14,11 @@ impl Exec<'_> {
             // The function is strict.
             return Ok(Vec::new());
         };
-        let Some(Relation::Table(table)) = self.schema.named(name) else {
+        let Some(Relation::Table(table)) = self.schema.resolve_relation(name) else {
             return Err(errors::undefined_table(name).into());
         };
         self.lock_relation(table.id, LockMode::AccessShare)?;
-        self.store.view_is_read();
+        self.store.record_view_read();
         let Exec {
             run,
             store,
@@ -30,12 +30,12 @@ impl Exec<'_> {
             let rows = store.locked_rows(*session, snapshot, table.id);
             Ok(Value::Array(rows.iter().map(row).collect()))
         })?;
-        Ok(unpacked(recorded))
+        Ok(decode_rows(recorded))
     }
 }
 
 fn row(locked: &LockedRow) -> Value {
-    let (page, item) = locked.place;
+    let (page, item) = locked.ctid;
     let members = &locked.members;
     let ids = members.iter().map(|(xid, ..)| Value::Int(i64::from(xid.0)));
     let modes = members.iter().map(|(_, mode, _)| Value::text(*mode));

@@ -50,7 +50,7 @@ impl Store {
         let xact = Sxact {
             id,
             session,
-            beginner: session,
+            origin_session: session,
             phase: Phase::Active,
             read_only,
             declared_read_only: read_only,
@@ -58,7 +58,7 @@ impl Store {
             doomed: false,
             is_unsafe: false,
             is_safe: false,
-            waits: read_only && deferrable,
+            waits_for_safe_snapshot: read_only && deferrable,
             conflict_out: false,
             earliest_out: 0,
             csn,
@@ -91,14 +91,16 @@ impl Store {
 
     /// `DEFERRABLE`: whether the session waits to learn whether its snapshot is safe.
     #[inline]
-    pub(crate) fn waits_for_safety(&self, session: SessionId) -> bool {
-        self.ssi().of(session).is_some_and(|x| x.waits)
+    pub(crate) fn waits_for_safe_snapshot(&self, session: SessionId) -> bool {
+        self.ssi()
+            .active_xact(session)
+            .is_some_and(|x| x.waits_for_safe_snapshot)
     }
 
     /// `DEFERRABLE`: what is known of the snapshot of a waiting session; `None` while nothing is.
-    pub(crate) fn safety(&self, session: SessionId) -> Option<bool> {
+    pub(crate) fn snapshot_safety(&self, session: SessionId) -> Option<bool> {
         let ssi = self.ssi();
-        let Some(xact) = ssi.of(session) else {
+        let Some(xact) = ssi.active_xact(session) else {
             return Some(true);
         };
         if xact.is_unsafe {
@@ -112,9 +114,9 @@ impl Store {
     }
 
     /// The sessions for whose ends a session waits, ascending.
-    pub(crate) fn safety_blockers(&self, session: SessionId) -> Vec<SessionId> {
+    pub(crate) fn safe_snapshot_blockers(&self, session: SessionId) -> Vec<SessionId> {
         let ssi = self.ssi();
-        let Some(xact) = ssi.of(session) else {
+        let Some(xact) = ssi.active_xact(session) else {
             return Vec::new();
         };
         let pairs = ssi.possibly_unsafe.iter().filter(|(r, _)| *r == xact.id);

@@ -40,14 +40,14 @@ impl Store {
         let counters = self.world.counters_mut();
         counters.instant += 1;
         let instant = counters.instant;
-        let mine = self.ssi_mut().find_mut(me);
-        mine.prepared_at = instant;
-        mine.phase = Phase::Prepared;
+        let own = self.ssi_mut().find_mut(me);
+        own.prepared_at = instant;
+        own.phase = Phase::Prepared;
         Ok(())
     }
 
     /// A session's transaction is prepared, and somebody else stands for it from now on.
-    pub(crate) fn ssi_hand_over(&mut self, from: SessionId, to: SessionId, xid: Xid) {
+    pub(crate) fn ssi_transfer(&mut self, from: SessionId, to: SessionId, xid: Xid) {
         let Some(me) = self.sxact(from) else {
             return;
         };
@@ -57,17 +57,17 @@ impl Store {
         let Some(at) = ssi.xacts.iter().position(|x| x.id == me) else {
             return;
         };
-        let mut mine = ssi.xacts.remove(at);
-        mine.session = to;
-        mine.xid = Some(xid);
+        let mut own = ssi.xacts.remove(at);
+        own.session = to;
+        own.xid = Some(xid);
         let at = ssi
             .xacts
             .partition_point(|x| !x.is_committed() && x.session < to);
-        ssi.xacts.insert(at, mine);
+        ssi.xacts.insert(at, own);
     }
 
     /// Whether a prepared transaction wrote is not remembered: it is taken to have.
-    pub(crate) fn ssi_wrote(&mut self, session: SessionId) {
+    pub(crate) fn ssi_mark_wrote(&mut self, session: SessionId) {
         if let Some(id) = self.sxact(session) {
             self.ssi_mut().find_mut(id).wrote = true;
         }
@@ -91,46 +91,46 @@ impl Store {
         counters.instant += u64::from(commits);
         let instant = counters.instant;
         let ssi = self.ssi_mut();
-        let mine = ssi.find_mut(me);
-        let xmin = mine.xmin;
-        mine.finished_before = next;
+        let own = ssi.find_mut(me);
+        let xmin = own.xmin;
+        own.finished_before = next;
         if commits {
-            mine.phase = Phase::Committed;
-            mine.committed_at = instant;
-            mine.commit_csn = committed.filter(|csn| *csn != 0);
-            mine.xid = xid;
-            mine.read_only |= !mine.wrote;
+            own.phase = Phase::Committed;
+            own.committed_at = instant;
+            own.commit_csn = committed.filter(|csn| *csn != 0);
+            own.xid = xid;
+            own.read_only |= !own.wrote;
         } else {
-            mine.doomed = true;
+            own.doomed = true;
         }
         if commits {
-            ssi.settle_conflicts(me, instant);
+            ssi.prune_conflicts(me, instant);
         }
-        ssi.tell_readers(me, commits);
+        ssi.update_reader_safety(me, commits);
         if commits {
             // Behind those that are in progress, the last to commit is the last.
             let at = ssi.xacts.iter().position(|x| x.id == me);
-            let mine = ssi
+            let own = ssi
                 .xacts
                 .remove(at.unwrap_or_else(|| unreachable!("it was found")));
-            ssi.xacts.push(mine);
+            ssi.xacts.push(own);
         } else {
-            ssi.forget(me);
+            ssi.remove(me);
         }
         // The server looks for what it can forget when the last transaction with the oldest snapshot
         // ends.
         let mut active = ssi.xacts.iter().filter(|x| !x.is_committed());
         if active.all(|x| x.xmin > xmin) {
-            ssi.forget_old();
+            ssi.remove_finished();
         }
     }
 }
 
 impl Ssi {
     /// At a commit, conflicts that can decide nothing any more are dropped.
-    fn settle_conflicts(&mut self, me: SxactId, now: u64) {
-        let mine = self.find(me);
-        let counts = !mine.read_only;
+    fn prune_conflicts(&mut self, me: SxactId, now: u64) {
+        let own = self.find(me);
+        let counts = !own.read_only;
         let earliest = self
             .writers_of(me)
             .filter(|w| w.is_committed())
@@ -149,23 +149,20 @@ impl Ssi {
             .collect();
         self.conflicts = kept;
         if let Some(earliest) = earliest.filter(|_| counts) {
-            let mine = self.find_mut(me);
-            mine.conflict_out = true;
-            mine.earliest_out = earliest;
+            let own = self.find_mut(me);
+            own.conflict_out = true;
+            own.earliest_out = earliest;
         }
     }
 
     /// READ ONLY transactions beside a writer that ends learn what that means for their snapshots.
-    fn tell_readers(&mut self, me: SxactId, commits: bool) {
-        let mine = self.find(me);
-        if mine.declared_read_only {
+    fn update_reader_safety(&mut self, me: SxactId, commits: bool) {
+        let own = self.find(me);
+        if own.declared_read_only {
             self.possibly_unsafe.retain(|(reader, _)| *reader != me);
             return;
         }
-        let (threatens, earliest) = (
-            commits && mine.wrote && mine.conflict_out,
-            mine.earliest_out,
-        );
+        let (makes_unsafe, earliest) = (commits && own.wrote && own.conflict_out, own.earliest_out);
         let readers: Vec<SxactId> = self
             .possibly_unsafe
             .iter()
@@ -173,7 +170,7 @@ impl Ssi {
             .map(|(reader, _)| *reader)
             .collect();
         for reader in readers {
-            if threatens && earliest <= self.find(reader).snapshot_at {
+            if makes_unsafe && earliest <= self.find(reader).snapshot_at {
                 self.find_mut(reader).is_unsafe = true;
                 self.possibly_unsafe.retain(|(r, _)| *r != reader);
                 continue;
@@ -187,18 +184,23 @@ impl Ssi {
 
     /// Forgets committed transactions that overlap none in progress; if only READ ONLY ones are in
     /// progress, nobody can conflict with what was read, and only writes are kept.
-    fn forget_old(&mut self) {
+    fn remove_finished(&mut self) {
         let active = self.xacts.iter().filter(|x| !x.is_committed());
         let oldest = active.clone().map(|x| x.xmin).min();
         let has_writers = active.clone().any(|x| !x.declared_read_only);
-        let over = |x: &&super::Sxact| {
+        let is_finished = |x: &&super::Sxact| {
             x.is_committed()
                 && (oldest.is_none_or(|xmin| x.finished_before <= xmin)
                     || (!has_writers && x.read_only))
         };
-        let forgotten: Vec<SxactId> = self.xacts.iter().filter(over).map(|x| x.id).collect();
-        for id in forgotten {
-            self.forget(id);
+        let finished: Vec<SxactId> = self
+            .xacts
+            .iter()
+            .filter(is_finished)
+            .map(|x| x.id)
+            .collect();
+        for id in finished {
+            self.remove(id);
         }
         if has_writers {
             return;

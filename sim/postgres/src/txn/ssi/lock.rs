@@ -10,14 +10,14 @@ use crate::{RelId, Store};
 use rowlock_sql_postgres::plan::catalog::Table;
 
 /// How many row locks on one page are kept as such (`max_pred_locks_per_page`).
-const MOST_ON_PAGE: usize = 2;
+const MAX_LOCKS_PER_PAGE: usize = 2;
 /// How many row and page locks on one relation are kept as such (`max_pred_locks_per_relation` at
 /// its default, with the default `max_pred_locks_per_transaction`).
-const MOST_ON_RELATION: usize = 31;
+const MAX_LOCKS_PER_RELATION: usize = 31;
 
 impl Store {
     /// Takes a SIREAD lock for a transaction.
-    pub(super) fn lock_read(&mut self, id: SxactId, target: Target) {
+    pub(super) fn acquire_predicate_lock(&mut self, id: SxactId, target: Target) {
         let rel = target.relation();
         let session = self.ssi().find(id).session;
         if self.world.footprint.is_on() {
@@ -31,17 +31,19 @@ impl Store {
         let page = self
             .page_of_target(target)
             .filter(|_| matches!(target, Target::Tuple(..)));
-        let mut instead = None;
+        let mut promoted = None;
         if let Some(page) = page
-            && self.locks_on_page(id, rel, page) + 1 > MOST_ON_PAGE
+            && self.locks_on_page(id, rel, page) + 1 > MAX_LOCKS_PER_PAGE
         {
-            instead = Some(Target::Page(rel, page));
+            promoted = Some(Target::Page(rel, page));
         }
-        if !matches!(target, Target::Relation(_)) && self.locks_on(id, rel) + 1 > MOST_ON_RELATION {
-            instead = Some(Target::Relation(rel));
+        if !matches!(target, Target::Relation(_))
+            && self.locks_on(id, rel) + 1 > MAX_LOCKS_PER_RELATION
+        {
+            promoted = Some(Target::Relation(rel));
         }
-        if let Some(coarser) = instead {
-            self.lock_read(id, coarser);
+        if let Some(coarser) = promoted {
+            self.acquire_predicate_lock(id, coarser);
             return;
         }
         let finer: Vec<Target> = match target {
@@ -98,7 +100,7 @@ impl Store {
     }
 
     /// A table is written anew: who has read a part of it or of its indexes has read all of it.
-    pub(crate) fn ssi_rewritten(&mut self, table: &Table) {
+    pub(crate) fn ssi_table_rewritten(&mut self, table: &Table) {
         self.ssi_record_conflicts(true);
         for at in 0..self.ssi().xacts.len() {
             let before = &self.ssi().xacts[at].locks;

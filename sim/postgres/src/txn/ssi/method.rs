@@ -22,25 +22,25 @@ use rowlock_engine::hash::hash_text;
 use rowlock_sql_postgres::plan::catalog::IndexMethod;
 
 /// Rows a bucket, on average, before there is one more.
-const ROWS_A_BUCKET: usize = 307;
+const ROWS_PER_BUCKET: usize = 307;
 
 /// The page of a GIN index that stands for its list of new rows.
-const PENDING: u32 = 0;
+const PENDING_LIST_PAGE: u32 = 0;
 /// The number of the first entry leaf.
 const FIRST_LEAF: u32 = 1;
 /// Trees of single elements have numbers from here on.
 const FIRST_TREE: u32 = 1 << 31;
 /// How many entries fit on one leaf, and how many are left on one when it is split.
-const MOST_ENTRIES: usize = 290;
-const KEPT_ENTRIES: usize = 145;
+const MAX_LEAF_ENTRIES: usize = 290;
+const ENTRIES_AFTER_SPLIT: usize = 145;
 /// Places of rows are kept with an element while they need no more bytes.
-const MOST_BYTES: usize = 2_690;
+const MAX_POSTING_LIST_BYTES: usize = 2_690;
 /// Rows that the places of a page's rows cost one byte more for.
-const ROWS_A_PAGE: usize = 200;
+const ROWS_PER_PAGE: usize = 200;
 
 /// What a search in an index looks for.
 #[derive(Clone, Debug)]
-pub(crate) enum Searched {
+pub(crate) enum IndexSearch {
     /// The entries of a B-tree between two ranks.
     Ranks(std::ops::Range<usize>),
     /// Keys of a hash index, or elements of a GIN index.
@@ -59,13 +59,13 @@ fn bucket(hash: u32, buckets: u32) -> u32 {
 }
 
 /// How many buckets a hash index is made with for so many rows.
-pub(crate) fn first_buckets(rows: usize) -> u32 {
-    (rows / ROWS_A_BUCKET).max(2).next_power_of_two() as u32
+pub(crate) fn initial_bucket_count(rows: usize) -> u32 {
+    (rows / ROWS_PER_BUCKET).max(2).next_power_of_two() as u32
 }
 
 /// How many there are for so many rows.
 fn buckets(first: u32, rows: usize) -> u32 {
-    first.max(rows.div_ceil(ROWS_A_BUCKET) as u32)
+    first.max(rows.div_ceil(ROWS_PER_BUCKET) as u32)
 }
 
 /// The hash by which a value is put into a bucket, as the server computes it for the type.
@@ -122,7 +122,7 @@ fn elements(key: &Value) -> Vec<Value> {
 impl Store {
     /// How an index is organised, as a session sees it.
     fn method_of(&self, session: SessionId, index: RelId) -> IndexMethod {
-        self.method_seen(Some(session), index)
+        self.index_method_for(Some(session), index)
     }
 
     /// The number of a page as the server would give it: in a B-tree, the metapage and the root have
@@ -131,7 +131,7 @@ impl Store {
         if self.world.find(Key::Index(rel)).is_none() {
             return page;
         }
-        match self.method_seen(None, rel) {
+        match self.index_method_for(None, rel) {
             IndexMethod::BTree if page < 2 => page + 1,
             IndexMethod::BTree => page + 2,
             IndexMethod::Hash { .. } => page + 1,
@@ -139,7 +139,7 @@ impl Store {
         }
     }
 
-    fn method_seen(&self, by: Option<SessionId>, index: RelId) -> IndexMethod {
+    fn index_method_for(&self, by: Option<SessionId>, index: RelId) -> IndexMethod {
         let table = self.table_of(index);
         let (schema, _) = self.catalog_unrecorded().view(by);
         let indexes = schema.tables.get(&table).map_or(&[][..], |t| &t.indexes);
@@ -152,19 +152,19 @@ impl Store {
         &self,
         session: SessionId,
         index: RelId,
-        searched: &Searched,
+        search: &IndexSearch,
     ) -> Result<Option<Vec<u32>>, DbError> {
-        let keys = match searched {
-            Searched::Ranks(ranks) => {
-                let rooted = self.index(index).rooted;
+        let keys = match search {
+            IndexSearch::Ranks(ranks) => {
+                let rooted = self.index(index).has_root;
                 let leaf = |rank: usize| self.leaf_of(index, rank);
                 return Ok(rooted.then(|| (leaf(ranks.start)..=leaf(ranks.end)).collect()));
             }
-            Searched::Keys(keys) => keys,
+            IndexSearch::Keys(keys) => keys,
         };
         Ok(Some(match self.method_of(session, index) {
             IndexMethod::Gin { fast_update } => {
-                let mut pages = vec![PENDING];
+                let mut pages = vec![PENDING_LIST_PAGE];
                 if !fast_update {
                     pages.extend(self.entry_pages(index, keys));
                 }
@@ -176,7 +176,7 @@ impl Store {
     }
 
     /// The pages to which a new entry of an index goes.
-    pub(super) fn pages_entered(
+    pub(super) fn pages_written(
         &self,
         session: SessionId,
         index: RelId,
@@ -193,7 +193,7 @@ impl Store {
             // NULL is no key of a hash index.
             IndexMethod::Hash { .. } if key[0].is_null() => Ok(Vec::new()),
             IndexMethod::Hash { buckets } => self.bucket_pages(index, buckets, key),
-            IndexMethod::Gin { fast_update: true } => Ok(vec![PENDING]),
+            IndexMethod::Gin { fast_update: true } => Ok(vec![PENDING_LIST_PAGE]),
             IndexMethod::Gin { fast_update: false } => {
                 Ok(self.entry_pages(index, &elements(&key[0])))
             }
@@ -216,18 +216,18 @@ impl Store {
             }
         }
         let last = match rows.len() {
-            0..=MOST_ENTRIES => 0,
-            more => (more - 1) / KEPT_ENTRIES,
+            0..=MAX_LEAF_ENTRIES => 0,
+            more => (more - 1) / ENTRIES_AFTER_SPLIT,
         };
         let page = |element: &Value| {
             let element = Element(element.clone());
             let count = rows.get(&element).copied().unwrap_or(0);
-            if count + count / ROWS_A_PAGE > MOST_BYTES {
+            if count + count / ROWS_PER_PAGE > MAX_POSTING_LIST_BYTES {
                 let digest = hash_text(element.0.to_string().as_bytes());
                 return FIRST_TREE | digest as u32;
             }
             let rank = rows.range(..element).count();
-            FIRST_LEAF + (rank / KEPT_ENTRIES).min(last) as u32
+            FIRST_LEAF + (rank / ENTRIES_AFTER_SPLIT).min(last) as u32
         };
         let mut pages: Vec<u32> = wanted.iter().map(page).collect();
         pages.sort_unstable();
@@ -251,7 +251,7 @@ impl Store {
         let readers = readers.filter(|x| x.locks.binary_search(&old).is_ok());
         let readers: Vec<SxactId> = readers.map(|x| x.id).collect();
         for reader in readers {
-            self.lock_read(reader, Target::Page(index, now - 1));
+            self.acquire_predicate_lock(reader, Target::Page(index, now - 1));
         }
     }
 }
@@ -272,8 +272,11 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_is_split_when_it_is_its_turn() {
-        assert_eq!((first_buckets(0), first_buckets(2_260)), (2, 8));
+    fn buckets_split_in_order() {
+        assert_eq!(
+            (initial_bucket_count(0), initial_bucket_count(2_260)),
+            (2, 8)
+        );
         assert_eq!([0, 614, 615].map(|rows| buckets(2, rows)), [2, 2, 3]);
         assert_eq!([0, 1, 2, 3].map(|h| bucket(h, 2)), [0, 1, 0, 1]);
         assert_eq!([0, 1, 2, 3, 6].map(|h| bucket(h, 3)), [0, 1, 2, 1, 2]);

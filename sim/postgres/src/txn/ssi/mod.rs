@@ -29,11 +29,11 @@ mod write;
 
 use std::hash::Hash;
 
-pub use self::page::Filled;
+pub use self::page::PageFill;
 pub(crate) use self::page::row_size;
 use rowlock_model::schedule::SessionId;
 
-use super::two_phase::is_seat;
+use super::two_phase::is_dummy_session;
 use crate::storage::object::name;
 use crate::{Object, RelId, Store, VersionId, Xid};
 use rowlock_engine::world::{Digest, Slot, World};
@@ -42,7 +42,7 @@ use rowlock_engine::world::{Digest, Slot, World};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct SxactId(u64);
 
-pub(crate) use self::method::{Searched, first_buckets};
+pub(crate) use self::method::{IndexSearch, initial_bucket_count};
 
 /// What a SIREAD lock is on. A page is one of a table or the leaf of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -84,7 +84,7 @@ pub(crate) struct Sxact {
     id: SxactId,
     session: SessionId,
     /// The session that began it: another one than `session` if it was prepared.
-    beginner: SessionId,
+    origin_session: SessionId,
     phase: Phase,
     /// Declared READ ONLY before its snapshot, or committed without having written.
     read_only: bool,
@@ -99,7 +99,7 @@ pub(crate) struct Sxact {
     /// READ ONLY: every concurrent writer has ended without doing so.
     is_safe: bool,
     /// It waits for its snapshot to be safe or unsafe (`DEFERRABLE`).
-    waits: bool,
+    waits_for_safe_snapshot: bool,
     /// It had a conflict out to a transaction that committed before it did.
     conflict_out: bool,
     /// The earliest instant of such a commit.
@@ -167,7 +167,7 @@ impl Ssi {
     }
 
     /// The transaction that a session has in progress.
-    fn of(&self, session: SessionId) -> Option<&Sxact> {
+    fn active_xact(&self, session: SessionId) -> Option<&Sxact> {
         self.xacts
             .iter()
             .find(|x| x.session == session && x.phase != Phase::Committed)
@@ -190,7 +190,7 @@ impl Ssi {
     }
 
     /// Takes a transaction out with all that belongs to it.
-    fn forget(&mut self, id: SxactId) {
+    fn remove(&mut self, id: SxactId) {
         self.xacts.retain(|x| x.id != id);
         self.conflicts.retain(|(r, w)| *r != id && *w != id);
         self.possibly_unsafe.retain(|(r, w)| *r != id && *w != id);
@@ -275,10 +275,10 @@ impl Sxact {
         instant: impl Fn(u64) -> Option<usize>,
         digest: &mut Digest,
     ) {
-        (self.session, self.beginner).hash(digest);
+        (self.session, self.origin_session).hash(digest);
         (self.phase, self.read_only, self.declared_read_only).hash(digest);
         (self.wrote, self.doomed, self.is_unsafe, self.is_safe).hash(digest);
-        (self.waits, self.conflict_out).hash(digest);
+        (self.waits_for_safe_snapshot, self.conflict_out).hash(digest);
         let instants = [
             instant(self.snapshot_at),
             instant(self.prepared_at),
@@ -331,14 +331,14 @@ impl Store {
     pub(crate) fn ssi(&self) -> &Ssi {
         match self.world.read(SLOT) {
             Object::Ssi(ssi) => ssi,
-            other => other.is_not("what SERIALIZABLE keeps"),
+            other => other.panic_wrong_kind("what SERIALIZABLE keeps"),
         }
     }
 
     fn ssi_mut(&mut self) -> &mut Ssi {
         match self.world.write(SLOT) {
             Object::Ssi(ssi) => ssi,
-            other => other.is_not("what SERIALIZABLE keeps"),
+            other => other.panic_wrong_kind("what SERIALIZABLE keeps"),
         }
     }
 
@@ -351,7 +351,7 @@ impl Store {
     /// The SERIALIZABLE transaction that a session has in progress, if its checks still matter.
     #[inline]
     fn sxact(&self, session: SessionId) -> Option<SxactId> {
-        self.ssi().of(session).map(|x| x.id)
+        self.ssi().active_xact(session).map(|x| x.id)
     }
 
     /// Before a fingerprint: what the digest says about row versions and transaction ids may have
@@ -384,8 +384,8 @@ impl Store {
                     }
                 };
                 locks.push(ReadLock {
-                    session: xact.beginner,
-                    is_prepared: is_seat(xact.session),
+                    session: xact.origin_session,
+                    is_prepared: is_dummy_session(xact.session),
                     relation: target.relation(),
                     page,
                     item,

@@ -11,7 +11,7 @@ use crate::{Heap, Object, RelId, Store, VersionId};
 
 const PAGE: usize = 8192;
 /// Larger tables are taken to have rows of equal size.
-const MOST_ADDED_UP: usize = 1000;
+const MAX_EXACT_LAYOUT_ROWS: usize = 1000;
 const PAGE_HEADER: usize = 24;
 const LINE_POINTER: usize = 4;
 const ROW_HEADER: usize = 24;
@@ -21,7 +21,7 @@ const ENTRY_HEADER: usize = 8;
 
 /// How far a table is filled: its last page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Filled {
+pub struct PageFill {
     /// The number of the page.
     pub page: u32,
     /// How many rows were put on it.
@@ -29,14 +29,14 @@ pub struct Filled {
     used: usize,
 }
 
-impl Filled {
+impl PageFill {
     /// Up to the last of some rows, given by place.
-    pub(crate) fn through(rows: &[((u32, u32), Row)]) -> Filled {
+    pub(crate) fn from_rows(rows: &[((u32, u32), Row)]) -> PageFill {
         let Some(((page, items), _)) = rows.last() else {
-            return Filled::default();
+            return PageFill::default();
         };
         let last = rows.iter().filter(|((p, _), _)| p == page);
-        Filled {
+        PageFill {
             page: *page,
             items: *items,
             used: PAGE_HEADER + last.map(|(_, row)| row_size(row)).sum::<usize>(),
@@ -44,15 +44,15 @@ impl Filled {
     }
 
     /// With one more row, of so many bytes.
-    pub(crate) fn with(self, size: usize) -> Filled {
+    pub(crate) fn with_row(self, size: usize) -> PageFill {
         let used = self.used.max(PAGE_HEADER) + size;
         match used > PAGE && self.items > 0 {
-            true => Filled {
+            true => PageFill {
                 page: self.page + 1,
                 items: 1,
                 used: PAGE_HEADER + size,
             },
-            false => Filled {
+            false => PageFill {
                 items: self.items + 1,
                 used,
                 ..self
@@ -64,24 +64,24 @@ impl Filled {
 impl Store {
     /// The page of its table on which a version lies.
     pub(super) fn page_of(&self, version: VersionId) -> u32 {
-        self.place_of(version).0
+        self.tuple_location(version).0
     }
 
     /// Page, and item on it, of a version.
-    pub(crate) fn place_of(&self, version: VersionId) -> (u32, u32) {
+    pub(crate) fn tuple_location(&self, version: VersionId) -> (u32, u32) {
         let heap = self.heap(self.version(version).table);
-        if heap.items.len() > MOST_ADDED_UP {
-            let rank = Store::place_in_order(&self.world, version) as usize;
-            let most = ((PAGE - PAGE_HEADER) / self.version(version).size).max(1);
-            return ((rank / most) as u32, (rank % most) as u32 + 1);
+        if heap.items.len() > MAX_EXACT_LAYOUT_ROWS {
+            let rank = Store::heap_rank(&self.world, version) as usize;
+            let capacity = ((PAGE - PAGE_HEADER) / self.version(version).size).max(1);
+            return ((rank / capacity) as u32, (rank % capacity) as u32 + 1);
         }
-        let mut places = self.laid_out(heap);
+        let mut places = self.page_layout(heap);
         let found = places.find(|(id, _)| *id == version);
         found.map_or((0, 0), |(_, place)| place)
     }
 
     /// The versions of a table that is not large, with page and item of each.
-    fn laid_out<'s>(
+    fn page_layout<'s>(
         &'s self,
         heap: &'s Heap,
     ) -> impl Iterator<Item = (VersionId, (u32, u32))> + 's {
@@ -98,9 +98,9 @@ impl Store {
     }
 
     /// Whether two versions of a table lie on one page.
-    pub(crate) fn fits_beside(&self, version: VersionId, new: VersionId) -> bool {
+    pub(crate) fn is_on_same_page(&self, version: VersionId, new: VersionId) -> bool {
         let heap = self.heap(self.version(version).table);
-        if heap.items.len() > MOST_ADDED_UP {
+        if heap.items.len() > MAX_EXACT_LAYOUT_ROWS {
             return self.page_of(version) == self.page_of(new);
         }
         let sizes = heap.items.iter().map(|id| self.version(*id).size);
@@ -108,7 +108,7 @@ impl Store {
             // There is no other page.
             return true;
         }
-        let places = self.laid_out(heap);
+        let places = self.page_layout(heap);
         let mut two = places.filter(|(id, _)| *id == version || *id == new);
         let mut page = || two.next().map(|(_, (page, _))| page);
         page() == page()
@@ -127,9 +127,9 @@ impl Store {
         if entries.len() == 1 || entries.len() * size <= room {
             return 0;
         }
-        let most = (room / size).max(1);
+        let capacity = (room / size).max(1);
         // Leaves split at the right end are left nine tenths full.
-        let filled = (most * 9 / 10).max(1);
+        let filled = (capacity * 9 / 10).max(1);
         let last = (entries.len() - 1) / filled;
         (rank / filled).min(last) as u32
     }
@@ -154,7 +154,7 @@ impl Store {
     /// The table of a table or index.
     pub(super) fn table_of(&self, rel: RelId) -> RelId {
         match self.world.find(Key::Index(rel)).map(|s| self.world.read(s)) {
-            Some(Object::Index(index)) => index.shape.table,
+            Some(Object::Index(index)) => index.spec.table,
             _ => rel,
         }
     }

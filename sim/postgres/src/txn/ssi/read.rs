@@ -7,14 +7,14 @@
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 
-use super::{Searched, SxactId, Target};
+use super::{IndexSearch, SxactId, Target};
 use crate::storage::object::name;
-use crate::{Birth, RelId, Run, Snapshot, Store, VersionId, errors};
+use crate::{Creation, RelId, Snapshot, StatementJournal, Store, VersionId, errors};
 
 impl Store {
     /// Whether a scan by the session must be noted: the transaction is SERIALIZABLE, takes part
     /// still, and has not done this scan in an earlier run of the statement.
-    fn notes_scan(&mut self, run: &mut Run) -> Option<SxactId> {
+    fn tracked_reader(&mut self, run: &mut StatementJournal) -> Option<SxactId> {
         if !self.ssi_in_use() {
             return None;
         }
@@ -33,18 +33,18 @@ impl Store {
     /// A sequential scan of a table begins.
     pub(crate) fn ssi_scan(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         snapshot: &Snapshot,
         rel: RelId,
         versions: &[VersionId],
     ) -> Result<(), DbError> {
-        let Some(id) = self.notes_scan(run) else {
+        let Some(id) = self.tracked_reader(run) else {
             return Ok(());
         };
-        self.lock_read(id, Target::Relation(rel));
+        self.acquire_predicate_lock(id, Target::Relation(rel));
         self.record_read(run.session, rel);
         for version in versions {
-            self.check_out(id, snapshot, *version)?;
+            self.check_conflict_out(id, snapshot, *version)?;
         }
         Ok(())
     }
@@ -52,22 +52,22 @@ impl Store {
     /// A search in an index begins: what it looks at in the index itself.
     pub(crate) fn ssi_search(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         index: RelId,
-        searched: &Searched,
+        search: &IndexSearch,
     ) -> Result<(), DbError> {
-        let Some(id) = self.notes_scan(run) else {
+        let Some(id) = self.tracked_reader(run) else {
             return Ok(());
         };
         self.record_read(run.session, self.table_of(index));
-        match self.pages_searched(run.session, index, searched)? {
+        match self.pages_searched(run.session, index, search)? {
             Some(pages) => {
                 for page in pages {
-                    self.lock_read(id, Target::Page(index, page));
+                    self.acquire_predicate_lock(id, Target::Page(index, page));
                 }
             }
             // Nothing finer is there yet.
-            None => self.lock_read(id, Target::Relation(index)),
+            None => self.acquire_predicate_lock(id, Target::Relation(index)),
         }
         Ok(())
     }
@@ -75,23 +75,23 @@ impl Store {
     /// The rows that a search in an index has found are fetched: all at once, or those of one page.
     pub(crate) fn ssi_fetch(
         &mut self,
-        run: &mut Run,
+        run: &mut StatementJournal,
         snapshot: &Snapshot,
         versions: &[VersionId],
     ) -> Result<(), DbError> {
-        let Some(id) = self.notes_scan(run) else {
+        let Some(id) = self.tracked_reader(run) else {
             return Ok(());
         };
         for version in versions {
-            if self.is_behind_visible(run.session, snapshot, *version) {
+            if self.follows_visible_hot_version(run.session, snapshot, *version) {
                 continue;
             }
-            self.check_out(id, snapshot, *version)?;
-            let own = matches!(self.version(*version).birth,
-                Birth::Running { owner, .. } if owner.session == run.session);
+            self.check_conflict_out(id, snapshot, *version)?;
+            let own = matches!(self.version(*version).creation,
+                Creation::InProgress { owner, .. } if owner.session == run.session);
             if !own && self.visible(run.session, snapshot, *version) {
                 let rel = self.version(*version).table;
-                self.lock_read(id, Target::Tuple(rel, *version));
+                self.acquire_predicate_lock(id, Target::Tuple(rel, *version));
             }
         }
         Ok(())
@@ -109,7 +109,7 @@ impl Store {
 
     /// Whether an index scan stops before it comes to this version: an earlier one of the same chain
     /// on the page (HOT) is visible.
-    fn is_behind_visible(
+    fn follows_visible_hot_version(
         &self,
         session: SessionId,
         snapshot: &Snapshot,
@@ -129,7 +129,7 @@ impl Store {
 
     /// The reader comes to a version. If it does not see it, or sees it though another transaction
     /// has ended it, that transaction comes after the reader.
-    fn check_out(
+    fn check_conflict_out(
         &mut self,
         me: SxactId,
         snapshot: &Snapshot,
@@ -143,26 +143,26 @@ impl Store {
         let visible = self.visible(session, snapshot, version);
         let version = self.version(version);
         let writer = if visible {
-            match (version.death, version.ender()) {
-                (Some(death), _) => self.committed_as(death.csn, csn),
+            match (version.deletion, version.pending_modifier()) {
+                (Some(death), _) => self.concurrent_committer(death.csn, csn),
                 (None, Some(ender)) => self.sxact(ender.owner.session),
                 (None, None) => None,
             }
         } else {
-            match version.birth {
-                Birth::Settled => None,
-                Birth::Committed(at) => self.committed_as(at, csn),
-                Birth::Running { owner, .. } => self.sxact(owner.session),
+            match version.creation {
+                Creation::Settled => None,
+                Creation::Committed(at) => self.concurrent_committer(at, csn),
+                Creation::InProgress { owner, .. } => self.sxact(owner.session),
             }
         };
         match writer {
-            Some(writer) if writer != me => self.read_past(me, writer),
+            Some(writer) if writer != me => self.handle_conflict_out(me, writer),
             _ => Ok(()),
         }
     }
 
     /// The SERIALIZABLE transaction whose commit has this number, if the snapshot misses it.
-    fn committed_as(&self, at: u64, snapshot: u64) -> Option<SxactId> {
+    fn concurrent_committer(&self, at: u64, snapshot: u64) -> Option<SxactId> {
         if at <= snapshot {
             return None;
         }
@@ -171,16 +171,16 @@ impl Store {
     }
 
     /// The reader has not seen what a concurrent writer wrote.
-    fn read_past(&mut self, me: SxactId, writer: SxactId) -> Result<(), DbError> {
-        let (mine, theirs) = (self.ssi().find(me), self.ssi().find(writer));
-        if theirs.doomed {
+    fn handle_conflict_out(&mut self, me: SxactId, writer: SxactId) -> Result<(), DbError> {
+        let (reader_xact, writer_xact) = (self.ssi().find(me), self.ssi().find(writer));
+        if writer_xact.doomed {
             return Ok(());
         }
         // A reader that writes nothing can come first, unless the writer comes after somebody whom
         // the reader has seen.
-        let comes_first = mine.read_only
-            && theirs.is_committed()
-            && (!theirs.conflict_out || mine.snapshot_at < theirs.earliest_out);
+        let comes_first = reader_xact.read_only
+            && writer_xact.is_committed()
+            && (!writer_xact.conflict_out || reader_xact.snapshot_at < writer_xact.earliest_out);
         if comes_first || self.ssi().has_conflict(me, writer) {
             return Ok(());
         }

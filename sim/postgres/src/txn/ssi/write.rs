@@ -11,10 +11,10 @@ impl Store {
     /// A row is about to be inserted: those who have read the whole table are concerned. What they
     /// have read in indexes is looked at when the entries are added.
     pub(crate) fn ssi_insert(&mut self, session: SessionId, table: RelId) -> Result<(), DbError> {
-        let Some(id) = self.notes_write(session, table)? else {
+        let Some(id) = self.tracked_writer(session, table)? else {
             return Ok(());
         };
-        self.check_in(id, Target::Relation(table))
+        self.check_conflict_in(id, Target::Relation(table))
     }
 
     /// A version is about to be updated or deleted.
@@ -27,11 +27,11 @@ impl Store {
             return Ok(());
         }
         let table = self.version(version).table;
-        let Some(id) = self.notes_write(session, table)? else {
+        let Some(id) = self.tracked_writer(session, table)? else {
             return Ok(());
         };
         let page = self.page_of(version);
-        self.check_in(id, Target::Tuple(table, version))?;
+        self.check_conflict_in(id, Target::Tuple(table, version))?;
         // From now on the own write lock says more. A savepoint may be rolled back, and the write
         // with it.
         if self.xact(session).levels.len() == 1 {
@@ -40,8 +40,8 @@ impl Store {
                 self.ssi_mut().find_mut(id).locks.retain(|t| *t != tuple);
             }
         }
-        self.check_in(id, Target::Page(table, page))?;
-        self.check_in(id, Target::Relation(table))
+        self.check_conflict_in(id, Target::Page(table, page))?;
+        self.check_conflict_in(id, Target::Relation(table))
     }
 
     /// An entry is about to be added to an index for a version, or was refused because its key is
@@ -58,20 +58,20 @@ impl Store {
             return Ok(());
         }
         let table = self.table_of(index);
-        let Some(id) = self.notes_write(session, table)? else {
+        let Some(id) = self.tracked_writer(session, table)? else {
             return Ok(());
         };
-        for page in self.pages_entered(session, index, key)? {
-            self.check_in(id, Target::Page(index, page))?;
+        for page in self.pages_written(session, index, key)? {
+            self.check_conflict_in(id, Target::Page(index, page))?;
         }
-        self.check_in(id, Target::Relation(index))?;
+        self.check_conflict_in(id, Target::Relation(index))?;
         self.ssi_split_bucket(session, index);
         Ok(())
     }
 
     /// A table is about to be emptied or dropped: everybody who has read any of it is concerned.
-    pub(crate) fn ssi_empty(&mut self, session: SessionId, table: RelId) -> Result<(), DbError> {
-        let Some(id) = self.notes_write(session, table)? else {
+    pub(crate) fn ssi_truncate(&mut self, session: SessionId, table: RelId) -> Result<(), DbError> {
+        let Some(id) = self.tracked_writer(session, table)? else {
             return Ok(());
         };
         let readers: Vec<SxactId> = self
@@ -91,7 +91,7 @@ impl Store {
     }
 
     /// The transaction that writes, if it takes part.
-    fn notes_write(
+    fn tracked_writer(
         &mut self,
         session: SessionId,
         table: RelId,
@@ -116,8 +116,8 @@ impl Store {
     }
 
     /// Flags a conflict with everybody else who has a lock on `target`.
-    fn check_in(&mut self, me: SxactId, target: Target) -> Result<(), DbError> {
-        let mine = self.ssi().find(me);
+    fn check_conflict_in(&mut self, me: SxactId, target: Target) -> Result<(), DbError> {
+        let writer_xact = self.ssi().find(me);
         // A reader that has committed counts if it was not over for this transaction's snapshot,
         // going by the oldest transaction in progress then.
         let readers: Vec<SxactId> = self
@@ -125,7 +125,7 @@ impl Store {
             .xacts
             .iter()
             .filter(|x| x.id != me && !x.doomed)
-            .filter(|x| !x.is_committed() || mine.xmin < x.finished_before)
+            .filter(|x| !x.is_committed() || writer_xact.xmin < x.finished_before)
             .filter(|x| x.locks.binary_search(&target).is_ok())
             .map(|x| x.id)
             .collect();

@@ -2,23 +2,23 @@
 
 use rowlock_model::{DbError, Dialect, Value};
 
-use super::Lowering;
-use super::rules::{self, Typed};
+use super::Binder;
+use super::rules::{self, TypedExpr};
 use crate::errors;
 use crate::parse::ast::Call;
-use crate::plan::expr::{Aggregate, AggregateKind, Comparison, Expr, Numbers};
+use crate::plan::expr::{Aggregate, AggregateKind, Arithmetic, Comparison, Expr};
 use crate::plan::query::{Kind, SortBy, SortKey, Ty};
 
-impl Lowering<'_> {
+impl Binder<'_> {
     pub(super) fn aggregate_call(
         &mut self,
         call: &Call,
         kind: AggregateKind,
         at: usize,
-    ) -> Result<Typed, DbError> {
+    ) -> Result<TypedExpr, DbError> {
         let name = &call.name.name;
         if self.levels.is_empty() || self.level().no_aggregates {
-            return Err(errors::either(
+            return Err(errors::for_dialect(
                 self.dialect,
                 1111,
                 "HY000",
@@ -28,16 +28,16 @@ impl Lowering<'_> {
             .at(at));
         }
         self.level().no_aggregates = true;
-        let lowered = self.aggregate(call, kind);
+        let bound = self.aggregate(call, kind);
         self.level().no_aggregates = false;
-        let (aggregate, ty) = lowered?;
+        let (aggregate, ty) = bound?;
         let level = self.level();
         let found = level.aggregates.iter().position(|a| *a == aggregate);
         let index = found.unwrap_or_else(|| {
             level.aggregates.push(aggregate);
             level.aggregates.len() - 1
         });
-        Ok(Typed {
+        Ok(TypedExpr {
             expr: Expr::Group {
                 level: 0,
                 index: index as u32,
@@ -56,24 +56,27 @@ impl Lowering<'_> {
         for arg in &call.args {
             args.push(self.expr(arg)?);
         }
-        let most = match kind {
+        let max_args = match kind {
             AggregateKind::GroupConcat => 1 + usize::from(self.is_sqlite()),
             AggregateKind::Count => 1 + if call.distinct { 8 } else { 0 },
             AggregateKind::Grouping => 64,
             _ => 1,
         };
-        let counted = kind == AggregateKind::Count && (call.star || self.is_sqlite());
-        if args.len() > most || (args.is_empty() && !counted) || (call.star && !counted) {
-            return Err(self.wrong_count(call));
+        let allows_no_args = kind == AggregateKind::Count && (call.star || self.is_sqlite());
+        if args.len() > max_args
+            || (args.is_empty() && !allows_no_args)
+            || (call.star && !allows_no_args)
+        {
+            return Err(self.wrong_arg_count(call));
         }
         let ty = args.first().map_or_else(
-            || rules::plain(Kind::Int, self.dialect),
+            || rules::default_type(Kind::Int, self.dialect),
             |arg| arg.ty.clone(),
         );
         let by = args.first().map_or(Comparison::Exact, |arg| {
-            rules::own_comparison(&arg.ty, self.dialect)
+            rules::same_type_comparison(&arg.ty, self.dialect)
         });
-        let (numbers, result) = self.aggregate_type(kind, &ty);
+        let (arithmetic, result) = self.aggregate_type(kind, &ty);
         let filter = match &call.filter {
             Some(filter) => Some(self.expr(filter)?.expr),
             None => None,
@@ -92,7 +95,7 @@ impl Lowering<'_> {
             args,
             distinct: call.distinct,
             by,
-            numbers,
+            arithmetic,
             order,
             filter,
         };
@@ -100,8 +103,8 @@ impl Lowering<'_> {
     }
 
     /// In which numbers an aggregate computes, and the type of its value.
-    fn aggregate_type(&self, kind: AggregateKind, arg: &Ty) -> (Numbers, Ty) {
-        let plain = |kind| rules::plain(kind, self.dialect);
+    fn aggregate_type(&self, kind: AggregateKind, arg: &Ty) -> (Arithmetic, Ty) {
+        let plain = |kind| rules::default_type(kind, self.dialect);
         if self.is_sqlite() {
             let ty = match kind {
                 AggregateKind::Min | AggregateKind::Max | AggregateKind::First => Ty {
@@ -111,7 +114,7 @@ impl Lowering<'_> {
                 },
                 _ => plain(Kind::Any),
             };
-            return (Numbers::Dynamic, ty);
+            return (Arithmetic::Dynamic, ty);
         }
         let double = matches!(
             arg.kind,
@@ -123,34 +126,34 @@ impl Lowering<'_> {
         };
         match kind {
             AggregateKind::Count | AggregateKind::Grouping => {
-                (Numbers::Int, rules::integer(false, 21, 21, self.dialect))
+                (Arithmetic::Int, rules::integer(false, 21, 21, self.dialect))
             }
             AggregateKind::Sum | AggregateKind::Total if double => {
-                (Numbers::Double, plain(Kind::Double))
+                (Arithmetic::Double, plain(Kind::Double))
             }
             AggregateKind::Sum | AggregateKind::Total => {
                 let digits = (arg.width.digits + 22).min(65);
                 let ty = rules::decimal(digits, scale, self.dialect);
-                (Numbers::Decimal { scale }, ty)
+                (Arithmetic::Decimal { scale }, ty)
             }
-            AggregateKind::Variance { .. } => (Numbers::Double, plain(Kind::Double)),
-            AggregateKind::Avg if double => (Numbers::Double, plain(Kind::Double)),
+            AggregateKind::Variance { .. } => (Arithmetic::Double, plain(Kind::Double)),
+            AggregateKind::Avg if double => (Arithmetic::Double, plain(Kind::Double)),
             AggregateKind::Avg => {
-                let more = self.catalog.division_digits();
+                let more = self.catalog.div_precision_increment();
                 let scale = scale + more;
                 let digits = arg.width.digits + u32::from(more);
                 let ty = rules::decimal(digits, scale, self.dialect);
-                (Numbers::Decimal { scale }, ty)
+                (Arithmetic::Decimal { scale }, ty)
             }
             AggregateKind::GroupConcat => {
                 let chars = match self.dialect {
                     Dialect::MariaDb => 0x40_0000,
                     _ => 16_384,
                 };
-                (Numbers::Int, rules::text(chars, self.dialect))
+                (Arithmetic::Int, rules::text(chars, self.dialect))
             }
             AggregateKind::Min | AggregateKind::Max | AggregateKind::First => {
-                (Numbers::Int, rules::extreme(arg, self.dialect))
+                (Arithmetic::Int, rules::min_max_type(arg, self.dialect))
             }
         }
     }
@@ -158,10 +161,10 @@ impl Lowering<'_> {
     /// A sort key over an expression of the present level.
     pub(super) fn order_key(&mut self, key: &crate::parse::ast::Order) -> Result<SortKey, DbError> {
         let mut typed = self.expr(&key.expr)?;
-        if !typed.ty.in_order_of_text() {
-            typed = self.enum_place(typed);
+        if !typed.ty.sorts_as_text() {
+            typed = self.in_numeric_context(typed);
         }
-        let comparison = rules::own_comparison(&typed.ty, self.dialect);
+        let comparison = rules::same_type_comparison(&typed.ty, self.dialect);
         Ok(sort_key(SortBy::Expr(typed.expr), comparison, key))
     }
 }
@@ -194,7 +197,7 @@ pub(super) fn aggregate_kind(name: &str, dialect: Dialect) -> Option<AggregateKi
         {
             AggregateKind::Variance {
                 sample: name.ends_with("SAMP"),
-                root: name.starts_with("STD"),
+                stddev: name.starts_with("STD"),
             }
         }
         "GROUP_CONCAT" => AggregateKind::GroupConcat,

@@ -2,9 +2,9 @@
 
 use rowlock_model::{DbError, Dialect};
 
-use super::Lowering;
+use super::Binder;
 use super::aggregate::aggregate_kind;
-use super::rules::{self, Typed};
+use super::rules::{self, TypedExpr};
 use crate::errors;
 use crate::functions::Function;
 use crate::parse::ast::{Call, Node};
@@ -12,18 +12,18 @@ use crate::plan::expr::{AggregateKind, Expr, HostFunction};
 use crate::plan::query::Kind;
 use crate::types::DeclaredType;
 
-impl Lowering<'_> {
-    pub(super) fn call(&mut self, call: &Call, node: &Node) -> Result<Typed, DbError> {
+impl Binder<'_> {
+    pub(super) fn call(&mut self, call: &Call, node: &Node) -> Result<TypedExpr, DbError> {
         let name = call.name.name.to_ascii_uppercase();
         if let Some(over) = &call.over {
             return self.window(call, &name, over, node.at);
         }
         let several = call.args.len() > 1;
         // ANY_VALUE is no aggregate: outside of groups it is the value itself.
-        let alone = name == "ANY_VALUE"
+        let is_ungrouped_any_value = name == "ANY_VALUE"
             && (self.levels.is_empty() || self.level().no_aggregates || !self.level().grouped);
         if let Some(kind) = aggregate_kind(&name, self.dialect)
-            && !alone
+            && !is_ungrouped_any_value
             && !(several && matches!(kind, AggregateKind::Min | AggregateKind::Max))
         {
             return self.aggregate_call(call, kind, node.at);
@@ -49,9 +49,9 @@ impl Lowering<'_> {
         self.pure_call(&name, args, call)
     }
 
-    pub(super) fn wrong_count(&self, call: &Call) -> DbError {
+    pub(super) fn wrong_arg_count(&self, call: &Call) -> DbError {
         let name = &call.name.name;
-        errors::either(
+        errors::for_dialect(
             self.dialect,
             1582,
             "42000",
@@ -61,7 +61,12 @@ impl Lowering<'_> {
         .at(call.name.at)
     }
 
-    fn host_call(&mut self, call: &Call, name: &str, at: usize) -> Result<Option<Typed>, DbError> {
+    fn host_call(
+        &mut self,
+        call: &Call,
+        name: &str,
+        at: usize,
+    ) -> Result<Option<TypedExpr>, DbError> {
         use HostFunction as H;
         let fsp = match call.args.first().map(|arg| &arg.kind) {
             Some(crate::parse::ast::NodeKind::Integer(text)) => text.parse().unwrap_or(0),
@@ -70,17 +75,17 @@ impl Lowering<'_> {
         let count = call.args.len();
         let dialect = self.dialect;
         let maria = dialect == Dialect::MariaDb;
-        let plain = |kind| rules::plain(kind, dialect);
+        let plain = |kind| rules::default_type(kind, dialect);
         let text = |chars| rules::text(chars, dialect);
         let int = |chars| rules::int(chars, dialect);
         let clock = |fsp| {
-            let mut ty = rules::plain(Kind::DateTime(fsp), dialect);
-            if self.clock_is_timestamp() {
+            let mut ty = rules::default_type(Kind::DateTime(fsp), dialect);
+            if self.now_is_timestamp() {
                 ty.declared = Some(DeclaredType::Timestamp(fsp));
             }
             ty
         };
-        let (function, ty, most) = match (name, self.is_sqlite()) {
+        let (function, ty, max_args) = match (name, self.is_sqlite()) {
             ("NOW" | "CURRENT_TIMESTAMP" | "LOCALTIME" | "LOCALTIMESTAMP", false) => {
                 (H::Now, clock(fsp), 1)
             }
@@ -142,7 +147,7 @@ impl Lowering<'_> {
                     _ => Function::SqliteTime,
                 };
                 let args = vec![julian_now()];
-                return Ok(Some(self.plain(
+                return Ok(Some(self.with_kind(
                     Expr::Call { function, args },
                     Kind::Any,
                     at,
@@ -150,13 +155,13 @@ impl Lowering<'_> {
             }
             _ => return Ok(None),
         };
-        let least = match function {
+        let min_args = match function {
             H::GetLock => 2,
             H::ReleaseLock | H::IsFreeLock | H::IsUsedLock | H::Sleep | H::RandomBlob => 1,
             _ => 0,
         };
-        if count > most || count < least {
-            return Err(self.wrong_count(call));
+        if count > max_args || count < min_args {
+            return Err(self.wrong_arg_count(call));
         }
         let mut args = Vec::new();
         for arg in &call.args {

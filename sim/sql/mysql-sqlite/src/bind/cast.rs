@@ -2,26 +2,26 @@
 
 use rowlock_model::{DbError, Dialect};
 
-use super::Lowering;
-use super::rules::{self, Typed};
+use super::Binder;
+use super::rules::{self, TypedExpr};
 use crate::errors;
 use crate::parse::ast::{self, Node, TypeName};
 use crate::plan::expr::{CastTarget, Expr};
 use crate::plan::query::Kind;
 use crate::types::{Affinity, Collation, DeclaredType};
 
-impl Lowering<'_> {
+impl Binder<'_> {
     pub(super) fn cast(
         &mut self,
         inner: &Node,
         ty: &TypeName,
         at: usize,
-    ) -> Result<Typed, DbError> {
+    ) -> Result<TypedExpr, DbError> {
         let inner = self.expr(inner)?;
         let expr = Box::new(inner.expr.clone());
         if self.is_sqlite() {
-            let affinity = Affinity::of_name(&ty.name);
-            let mut typed = self.plain(
+            let affinity = Affinity::from_type_name(&ty.name);
+            let mut typed = self.with_kind(
                 Expr::Cast {
                     expr,
                     to: CastTarget::Affinity(affinity),
@@ -37,24 +37,27 @@ impl Lowering<'_> {
             "SIGNED" => {
                 let ty = match dialect {
                     Dialect::MariaDb => rules::cast_signed(&inner.ty, dialect),
-                    _ => rules::plain(Kind::Int, dialect),
+                    _ => rules::default_type(Kind::Int, dialect),
                 };
                 (CastTarget::Signed, ty)
             }
-            "UNSIGNED" => (CastTarget::Unsigned, rules::plain(Kind::Unsigned, dialect)),
+            "UNSIGNED" => (
+                CastTarget::Unsigned,
+                rules::default_type(Kind::Unsigned, dialect),
+            ),
             "CHAR" | "BINARY" if ty.numbers.is_empty() => {
                 // Without a length nothing is cut.
                 let (declared, kind) = match ty.name.as_str() {
                     "CHAR" => (DeclaredType::Varchar(u32::MAX), Kind::Text),
                     _ => (DeclaredType::Varbinary(u32::MAX), Kind::Bytes),
                 };
-                let mut to = rules::plain(kind, dialect);
+                let mut to = rules::default_type(kind, dialect);
                 to.width.chars = inner.ty.width.chars;
                 (CastTarget::Declared(declared), to)
             }
             "CHAR" | "BINARY" => {
                 let declared = self.mysql_type(ty)?;
-                let mut to = rules::of_column(&declared, Collation::default_of(dialect));
+                let mut to = rules::column_type(&declared, Collation::default_for(dialect));
                 to.declared = None;
                 let declared = match declared {
                     DeclaredType::Char(length) => DeclaredType::Varchar(length),
@@ -64,7 +67,7 @@ impl Lowering<'_> {
             }
             _ => {
                 let declared = self.mysql_type(ty)?;
-                let mut to = rules::of_column(&declared, Collation::default_of(dialect));
+                let mut to = rules::column_type(&declared, Collation::default_for(dialect));
                 to.declared = None;
                 (CastTarget::Declared(declared), to)
             }
@@ -79,8 +82,8 @@ impl Lowering<'_> {
         Ok(self.typed(Expr::Cast { expr, to }, ty, at))
     }
 
-    pub(super) fn collation_named(&self, name: &ast::Ident) -> Result<Collation, DbError> {
-        match Collation::named(&name.name, self.dialect) {
+    pub(super) fn resolve_collation(&self, name: &ast::Ident) -> Result<Collation, DbError> {
+        match Collation::from_name(&name.name, self.dialect) {
             Some(collation) => Ok(collation),
             None if self.is_sqlite() => Err(errors::sqlite(
                 1,

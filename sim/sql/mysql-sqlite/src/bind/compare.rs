@@ -2,31 +2,31 @@
 
 use rowlock_model::{DbError, Dialect, Value};
 
-use super::rules::{self, Typed};
-use super::{Clause, Lowering};
+use super::rules::{self, TypedExpr};
+use super::{Binder, Clause};
 use crate::errors;
 use crate::functions::temporal;
 use crate::parse::ast::{self, Node, NodeKind};
 use crate::plan::expr::{Compare, Comparison, Expr};
-use crate::plan::query::{Kind, SubPlan, Ty, Wanted};
+use crate::plan::query::{Kind, SubPlan, SubqueryKind, Ty};
 use crate::plan::walk;
 use crate::types::Affinity;
 
-impl Lowering<'_> {
-    pub(super) fn comparison(&self, left: &Typed, right: &Typed) -> Comparison {
+impl Binder<'_> {
+    pub(super) fn comparison(&self, left: &TypedExpr, right: &TypedExpr) -> Comparison {
         rules::comparison(&left.ty, &right.ty, self.dialect)
     }
 
     /// The fields of a row, or the one expression.
-    pub(super) fn fields(&mut self, node: &Node) -> Result<Vec<Typed>, DbError> {
+    pub(super) fn row_fields(&mut self, node: &Node) -> Result<Vec<TypedExpr>, DbError> {
         match &node.kind {
             NodeKind::Row(items) => items.iter().map(|item| self.expr(item)).collect(),
             _ => Ok(vec![self.expr(node)?]),
         }
     }
 
-    fn wrong_degree(&self, wanted: usize, at: usize) -> DbError {
-        errors::either(
+    fn wrong_column_count(&self, wanted: usize, at: usize) -> DbError {
+        errors::for_dialect(
             self.dialect,
             1241,
             "21000",
@@ -42,14 +42,14 @@ impl Lowering<'_> {
         left: &Node,
         right: &Node,
         at: usize,
-    ) -> Result<Typed, DbError> {
+    ) -> Result<TypedExpr, DbError> {
         if let (NodeKind::Row(_), NodeKind::Subquery(_)) = (&left.kind, &right.kind) {
             return errors::unsupported("comparing a row with a sub-select", at);
         }
         if matches!(left.kind, NodeKind::Row(_)) || matches!(right.kind, NodeKind::Row(_)) {
-            let (left, right) = (self.fields(left)?, self.fields(right)?);
+            let (left, right) = (self.row_fields(left)?, self.row_fields(right)?);
             if left.len() != right.len() {
-                return Err(self.wrong_degree(left.len(), at));
+                return Err(self.wrong_column_count(left.len(), at));
             }
             let fields = left
                 .into_iter()
@@ -59,16 +59,16 @@ impl Lowering<'_> {
                     (l.expr, r.expr, by)
                 })
                 .collect();
-            return Ok(self.truth(Expr::CompareRows { op, fields }, at));
+            return Ok(self.predicate(Expr::CompareRows { op, fields }, at));
         }
         let (left, right) = (self.expr(left)?, self.expr(right)?);
         self.check_date(&left, &right)?;
         self.check_date(&right, &left)?;
-        Ok(self.truth(self.compared(op, left, right), at))
+        Ok(self.predicate(self.comparison_expr(op, left, right), at))
     }
 
     /// MySQL refuses to compare a date with a text literal that is none.
-    fn check_date(&self, date: &Typed, text: &Typed) -> Result<(), DbError> {
+    fn check_date(&self, date: &TypedExpr, text: &TypedExpr) -> Result<(), DbError> {
         let word = match date.ty.kind {
             Kind::Date => "DATE",
             Kind::DateTime(_) => "DATETIME",
@@ -83,7 +83,7 @@ impl Lowering<'_> {
         Ok(())
     }
 
-    pub(super) fn compared(&self, op: Compare, left: Typed, right: Typed) -> Expr {
+    pub(super) fn comparison_expr(&self, op: Compare, left: TypedExpr, right: TypedExpr) -> Expr {
         let is_number = |ty: &Ty| {
             matches!(
                 ty.kind,
@@ -91,8 +91,8 @@ impl Lowering<'_> {
             )
         };
         let (left, right) = match (is_number(&left.ty), is_number(&right.ty)) {
-            (true, false) => (left, self.enum_place(right)),
-            (false, true) => (self.enum_place(left), right),
+            (true, false) => (left, self.in_numeric_context(right)),
+            (false, true) => (self.in_numeric_context(left), right),
             _ => (left, right),
         };
         let by = self.comparison(&left, &right);
@@ -109,17 +109,17 @@ impl Lowering<'_> {
         items: &[Node],
         negated: bool,
         at: usize,
-    ) -> Result<Typed, DbError> {
+    ) -> Result<TypedExpr, DbError> {
         if let NodeKind::Row(_) = &expr.kind {
             if self.is_sqlite() {
-                return Err(self.wrong_degree(1, at));
+                return Err(self.wrong_column_count(1, at));
             }
-            let left = self.fields(expr)?;
+            let left = self.row_fields(expr)?;
             let mut lists = Vec::new();
             for item in items {
-                let fields = self.fields(item)?;
+                let fields = self.row_fields(item)?;
                 if fields.len() != left.len() {
-                    return Err(self.wrong_degree(left.len(), item.at));
+                    return Err(self.wrong_column_count(left.len(), item.at));
                 }
                 let pairs = left.iter().zip(fields);
                 lists.push(
@@ -136,20 +136,20 @@ impl Lowering<'_> {
                 items: lists,
                 negated,
             };
-            return Ok(self.truth(found, at));
+            return Ok(self.predicate(found, at));
         }
         let left = self.expr(expr)?;
         let mut list = Vec::new();
         for item in items {
             let mut item = self.expr(item)?;
             if left.ty.kind == Kind::Int || left.ty.kind == Kind::Unsigned {
-                item = self.enum_place(item);
+                item = self.in_numeric_context(item);
             }
             let by = match self.is_sqlite() {
                 // The affinity of the left side is applied to both ("Expressions", section 10).
                 true => {
                     let affinity = left.ty.affinity.filter(|a| *a != Affinity::Blob);
-                    Comparison::Classes {
+                    Comparison::StorageClass {
                         left: affinity,
                         right: affinity,
                         collation: left.ty.collation,
@@ -164,19 +164,19 @@ impl Lowering<'_> {
             items: list,
             negated,
         };
-        Ok(self.truth(found, at))
+        Ok(self.predicate(found, at))
     }
 
-    pub(super) fn any_of_rows(
+    pub(super) fn quantified(
         &mut self,
         op: Compare,
         all: bool,
         left: &Node,
         query: &ast::Query,
         at: usize,
-    ) -> Result<Typed, DbError> {
-        let fields = self.fields(left)?;
-        let plan = self.subplan(query, Wanted::Rows, fields.len())?;
+    ) -> Result<TypedExpr, DbError> {
+        let fields = self.row_fields(left)?;
+        let plan = self.subplan(query, SubqueryKind::Rows, fields.len())?;
         let columns = plan.query.columns.clone();
         let left = fields
             .into_iter()
@@ -186,30 +186,30 @@ impl Lowering<'_> {
                 (field.expr, by)
             })
             .collect();
-        let any = Expr::AnyOfRows {
+        let any = Expr::Quantified {
             op,
             all,
             left,
             plan: Box::new(plan),
         };
-        Ok(self.truth(any, at))
+        Ok(self.predicate(any, at))
     }
 
     /// A sub-select of `width` columns (any number if 0).
     pub(super) fn subplan(
         &mut self,
         query: &ast::Query,
-        wanted: Wanted,
+        wanted: SubqueryKind,
         width: usize,
     ) -> Result<SubPlan, DbError> {
         let id = self.next_subplan();
         let before = std::mem::replace(&mut self.clause, Clause::Fields);
-        let lowered = self.query(query);
+        let bound = self.query(query);
         self.clause = before;
-        let lowered = lowered?;
-        if width > 0 && lowered.columns.len() != width {
-            let got = lowered.columns.len();
-            return Err(errors::either(
+        let bound = bound?;
+        if width > 0 && bound.columns.len() != width {
+            let got = bound.columns.len();
+            return Err(errors::for_dialect(
                 self.dialect,
                 1241,
                 "21000",
@@ -218,12 +218,12 @@ impl Lowering<'_> {
             )
             .at(query.at));
         }
-        let once = !walk::depends(&lowered);
+        let once = !walk::is_correlated_or_volatile(&bound);
         Ok(SubPlan {
             id,
-            query: lowered,
-            wanted,
-            once,
+            query: bound,
+            kind: wanted,
+            uncorrelated: once,
             in_write: self.in_write,
         })
     }

@@ -3,32 +3,32 @@
 use crate::plan::expr::{Compare, Comparison, Expr, Match};
 use crate::plan::query::{
     ArmCondition, Body, Conjunct, From, Join, KeyCondition, KeyOp, Query, RangeKind, Source,
-    SubPlan, Wanted,
+    SubPlan, SubqueryKind,
 };
 use crate::plan::walk;
 
 /// Fills in the conditions of every entry of a source.
-pub(super) fn fill(source: &mut Source) {
+pub(super) fn extract_key_conditions(source: &mut Source) {
     let count = source.range.len();
     for number in 0..count {
         let mut found = Vec::new();
         for (i, conjunct) in source.filter.iter().enumerate() {
-            of_conjunct(source, number, conjunct, Some(i), &mut found);
+            collect_from_conjunct(source, number, conjunct, Some(i), &mut found);
         }
         // A row that is not there is NULL: a condition that takes NULL says nothing about the rows that are.
-        let absent = source.from.as_ref().map_or(0, may_be_absent);
-        if absent & (1 << number) != 0 {
-            found.retain(refuses_null);
+        let nullable = source.from.as_ref().map_or(0, nullable_entries);
+        if nullable & (1 << number) != 0 {
+            found.retain(rejects_null);
         }
         if let Some(from) = &source.from {
-            of_joins(source, number, from, &mut found);
+            collect_from_joins(source, number, from, &mut found);
         }
         source.range[number].conditions = found;
     }
 }
 
 /// Notes which columns each entry is read for; run on the whole query.
-pub(super) fn used_columns(query: &mut Query) {
+pub(super) fn record_used_columns(query: &mut Query) {
     let mut used = Vec::new();
     walk::query(query, 0, &mut |expr, depth| {
         if let Expr::Column {
@@ -43,12 +43,12 @@ pub(super) fn used_columns(query: &mut Query) {
         true
     });
     if let crate::plan::query::Body::Select(select) = &mut query.body {
-        note(&mut select.source, &used);
+        mark_columns_used(&mut select.source, &used);
     }
 }
 
 /// Notes columns that are read.
-pub(super) fn note(source: &mut Source, used: &[(usize, u32)]) {
+pub(super) fn mark_columns_used(source: &mut Source, used: &[(usize, u32)]) {
     for (entry, column) in used {
         if let Some(entry) = source.range.get_mut(*entry) {
             entry.used_columns |= 1 << (*column).min(63);
@@ -56,7 +56,7 @@ pub(super) fn note(source: &mut Source, used: &[(usize, u32)]) {
     }
 }
 
-fn of_joins(source: &Source, number: usize, from: &From, out: &mut Vec<KeyCondition>) {
+fn collect_from_joins(source: &Source, number: usize, from: &From, out: &mut Vec<KeyCondition>) {
     let From::Join {
         kind,
         left,
@@ -66,27 +66,27 @@ fn of_joins(source: &Source, number: usize, from: &From, out: &mut Vec<KeyCondit
     else {
         return;
     };
-    of_joins(source, number, left, out);
-    of_joins(source, number, right, out);
-    let mut inner = entries_of(right);
+    collect_from_joins(source, number, left, out);
+    collect_from_joins(source, number, right, out);
+    let mut inner = join_entries(right);
     if *kind != Join::Left {
-        inner |= entries_of(left);
+        inner |= join_entries(left);
     }
     if inner & (1 << number) != 0 {
         let mut found = Vec::new();
         for conjunct in on {
-            of_conjunct(source, number, conjunct, None, &mut found);
+            collect_from_conjunct(source, number, conjunct, None, &mut found);
         }
         // To the outer joins below it, `ON` is what `WHERE` is to all.
-        if (may_be_absent(left) | may_be_absent(right)) & (1 << number) != 0 {
-            found.retain(refuses_null);
+        if (nullable_entries(left) | nullable_entries(right)) & (1 << number) != 0 {
+            found.retain(rejects_null);
         }
         out.append(&mut found);
     }
 }
 
 /// The entries that an outer join may leave without a row, as a bit set.
-pub fn may_be_absent(from: &From) -> u64 {
+pub fn nullable_entries(from: &From) -> u64 {
     match from {
         From::Entry(_) => 0,
         From::Join {
@@ -94,44 +94,44 @@ pub fn may_be_absent(from: &From) -> u64 {
             left,
             right,
             ..
-        } => may_be_absent(left) | entries_of(right),
-        From::Join { left, right, .. } => may_be_absent(left) | may_be_absent(right),
+        } => nullable_entries(left) | join_entries(right),
+        From::Join { left, right, .. } => nullable_entries(left) | nullable_entries(right),
     }
 }
 
 /// Whether a condition is never true of NULL.
-fn refuses_null(condition: &KeyCondition) -> bool {
-    let refuses = |op: KeyOp| !matches!(op, KeyOp::IsNull | KeyOp::Is);
+fn rejects_null(condition: &KeyCondition) -> bool {
+    let rejects = |op: KeyOp| !matches!(op, KeyOp::IsNull | KeyOp::Is);
     let arms = condition.arms.iter();
-    refuses(condition.op)
-        && condition.union.iter().flatten().all(|arm| refuses(arm.op))
-        && arms.flatten().all(|(op, _)| refuses(*op))
+    rejects(condition.op)
+        && condition.union.iter().flatten().all(|arm| rejects(arm.op))
+        && arms.flatten().all(|(op, _)| rejects(*op))
 }
 
 /// The entries below a join, as a bit set.
-pub fn entries_of(from: &From) -> u64 {
+pub fn join_entries(from: &From) -> u64 {
     match from {
         From::Entry(entry) => 1 << entry,
-        From::Join { left, right, .. } => entries_of(left) | entries_of(right),
+        From::Join { left, right, .. } => join_entries(left) | join_entries(right),
     }
 }
 
 /// What is compared in a condition on an entry.
-enum Side {
+enum KeyTarget {
     Column(usize),
     Rowid,
     /// An indexed expression.
     Expression,
 }
 
-fn side(source: &Source, number: usize, expr: &Expr) -> Option<Side> {
+fn key_target(source: &Source, number: usize, expr: &Expr) -> Option<KeyTarget> {
     match expr {
         Expr::Column {
             level: 0,
             entry,
             column,
-        } if *entry as usize == number => Some(Side::Column(*column as usize)),
-        Expr::Rowid { level: 0, entry } if *entry as usize == number => Some(Side::Rowid),
+        } if *entry as usize == number => Some(KeyTarget::Column(*column as usize)),
+        Expr::Rowid { level: 0, entry } if *entry as usize == number => Some(KeyTarget::Rowid),
         _ => {
             let RangeKind::Table(table) = &source.range[number].kind else {
                 return None;
@@ -142,14 +142,14 @@ fn side(source: &Source, number: usize, expr: &Expr) -> Option<Side> {
                 crate::catalog::KeyPart::Column(_) => None,
             });
             indexed
-                .any(|key| at_entry(key, number as u32) == *expr)
-                .then_some(Side::Expression)
+                .any(|key| rebase_to_entry(key, number as u32) == *expr)
+                .then_some(KeyTarget::Expression)
         }
     }
 }
 
 /// An expression over entry 0 as one over another entry.
-pub fn at_entry(expr: &Expr, number: u32) -> Expr {
+pub fn rebase_to_entry(expr: &Expr, number: u32) -> Expr {
     let mut expr = expr.clone();
     walk::expr(&mut expr, 0, &mut |inner, depth| {
         if let Expr::Column { level, entry, .. } | Expr::Rowid { level, entry } = inner
@@ -162,13 +162,13 @@ pub fn at_entry(expr: &Expr, number: u32) -> Expr {
     expr
 }
 
-struct Finder<'s> {
+struct ConditionBuilder<'s> {
     source: &'s Source,
     number: usize,
     conjunct: Option<usize>,
 }
 
-impl Finder<'_> {
+impl ConditionBuilder<'_> {
     fn condition(
         &self,
         expr: &Expr,
@@ -176,21 +176,26 @@ impl Finder<'_> {
         operands: Vec<Expr>,
         by: Comparison,
     ) -> Option<KeyCondition> {
-        let side = side(self.source, self.number, expr)?;
-        let uses = operands.iter().map(walk::entries).fold(0, |a, b| a | b);
-        if uses & (1 << self.number) != 0 || operands.iter().any(walk::varies) {
+        let side = key_target(self.source, self.number, expr)?;
+        let uses = operands
+            .iter()
+            .map(walk::referenced_entries)
+            .fold(0, |a, b| a | b);
+        if uses & (1 << self.number) != 0
+            || operands.iter().any(walk::calls_nondeterministic_routine)
+        {
             return None;
         }
-        let constant = uses == 0 && !operands.iter().any(walk::reaches_out);
+        let constant = uses == 0 && !operands.iter().any(walk::has_subquery_or_outer_ref);
         Some(KeyCondition {
             column: match side {
-                Side::Column(column) => Some(column),
-                Side::Rowid | Side::Expression => None,
+                KeyTarget::Column(column) => Some(column),
+                KeyTarget::Rowid | KeyTarget::Expression => None,
             },
             expr: expr.clone(),
             op,
             operands,
-            subselect: None,
+            subquery: None,
             by,
             uses,
             constant,
@@ -201,26 +206,30 @@ impl Finder<'_> {
     }
 }
 
-fn of_conjunct(
+fn collect_from_conjunct(
     source: &Source,
     number: usize,
     conjunct: &Conjunct,
-    place: Option<usize>,
+    conjunct_index: Option<usize>,
     out: &mut Vec<KeyCondition>,
 ) {
-    let finder = Finder {
+    let builder = ConditionBuilder {
         source,
         number,
-        conjunct: place,
+        conjunct: conjunct_index,
     };
     match &conjunct.expr {
         Expr::Compare { op, by, sides } => {
             let (left, right) = (&sides.0, &sides.1);
-            let found = finder.condition(left, key_op(*op), vec![right.clone()], *by);
+            let found = builder.condition(left, key_op(*op), vec![right.clone()], *by);
             if !matches!(op, Compare::IsNot) {
                 out.extend(found);
-                let flipped =
-                    finder.condition(right, key_op(flip(*op)), vec![left.clone()], mirrored(*by));
+                let flipped = builder.condition(
+                    right,
+                    key_op(flip(*op)),
+                    vec![left.clone()],
+                    swap_operands(*by),
+                );
                 out.extend(flipped);
             }
         }
@@ -229,7 +238,7 @@ fn of_conjunct(
             fields,
         } => {
             for (left, right, by) in fields {
-                out.extend(finder.condition(left, KeyOp::Eq, vec![right.clone()], *by));
+                out.extend(builder.condition(left, KeyOp::Eq, vec![right.clone()], *by));
             }
         }
         Expr::Between {
@@ -238,8 +247,8 @@ fn of_conjunct(
             negated: false,
         } => {
             let (expr, low, high) = (&parts.0, &parts.1, &parts.2);
-            out.extend(finder.condition(expr, KeyOp::Ge, vec![low.clone()], by.0));
-            out.extend(finder.condition(expr, KeyOp::Le, vec![high.clone()], by.1));
+            out.extend(builder.condition(expr, KeyOp::Ge, vec![low.clone()], by.0));
+            out.extend(builder.condition(expr, KeyOp::Le, vec![high.clone()], by.1));
         }
         Expr::InList {
             expr,
@@ -249,22 +258,22 @@ fn of_conjunct(
             let by = items[0].1;
             if items.iter().all(|(_, other)| *other == by) {
                 let operands = items.iter().map(|(item, _)| item.clone()).collect();
-                out.extend(finder.condition(expr, KeyOp::In, operands, by));
+                out.extend(builder.condition(expr, KeyOp::In, operands, by));
             }
         }
-        Expr::AnyOfRows {
+        Expr::Quantified {
             op: Compare::Eq,
             all: false,
             left,
             plan,
         } if left.len() == 1 => {
             let (expr, by) = &left[0];
-            if let Some(mut condition) = finder.condition(expr, KeyOp::In, Vec::new(), *by) {
+            if let Some(mut condition) = builder.condition(expr, KeyOp::In, Vec::new(), *by) {
                 let probe = Expr::Exists(plan.clone());
-                condition.uses = walk::entries(&probe);
+                condition.uses = walk::referenced_entries(&probe);
                 if condition.uses & (1 << number) == 0 {
                     condition.constant = false;
-                    condition.subselect = Some(plan.clone());
+                    condition.subquery = Some(plan.clone());
                     out.push(condition);
                 }
             }
@@ -277,15 +286,15 @@ fn of_conjunct(
             } = &**inner
             {
                 let operands = vec![sides.1.clone()];
-                out.extend(finder.condition(&sides.0, KeyOp::Ne, operands, *by));
+                out.extend(builder.condition(&sides.0, KeyOp::Ne, operands, *by));
             }
         }
         Expr::Exists(plan) => {
-            if let Some((expr, by, plan)) = as_list(plan, number)
-                && let Some(mut condition) = finder.condition(&expr, KeyOp::In, Vec::new(), by)
+            if let Some((expr, by, plan)) = exists_to_in(plan, number)
+                && let Some(mut condition) = builder.condition(&expr, KeyOp::In, Vec::new(), by)
             {
                 condition.constant = false;
-                condition.subselect = Some(Box::new(plan));
+                condition.subquery = Some(Box::new(plan));
                 out.push(condition);
             }
         }
@@ -294,7 +303,7 @@ fn of_conjunct(
                 true => KeyOp::IsNotNull,
                 false => KeyOp::IsNull,
             };
-            out.extend(finder.condition(expr, op, Vec::new(), Comparison::Exact));
+            out.extend(builder.condition(expr, op, Vec::new(), Comparison::Exact));
         }
         Expr::Match {
             kind: Match::Like,
@@ -303,7 +312,7 @@ fn of_conjunct(
             negated: false,
         } if parts.2.is_none() => {
             let operands = vec![parts.1.clone()];
-            out.extend(finder.condition(
+            out.extend(builder.condition(
                 &parts.0,
                 KeyOp::Like,
                 operands,
@@ -311,8 +320,8 @@ fn of_conjunct(
             ));
         }
         Expr::Or(items) => {
-            let found = of_or(&finder, items).or_else(|| of_ranges(&finder, items));
-            out.extend(found.or_else(|| of_union(source, number, items, place)));
+            let found = or_to_in_list(&builder, items).or_else(|| or_to_ranges(&builder, items));
+            out.extend(found.or_else(|| or_to_index_union(source, number, items, conjunct_index)));
         }
         _ => {}
     }
@@ -320,7 +329,7 @@ fn of_conjunct(
 
 /// `EXISTS (SELECT .. FROM t WHERE t.a = b AND ..)` as `b IN (SELECT a FROM t WHERE ..)`, if that column is all that
 /// the sub-select reads from outside: the column, how it is compared, the sub-select.
-fn as_list(plan: &SubPlan, number: usize) -> Option<(Expr, Comparison, SubPlan)> {
+fn exists_to_in(plan: &SubPlan, number: usize) -> Option<(Expr, Comparison, SubPlan)> {
     let Body::Select(select) = &plan.query.body else {
         return None;
     };
@@ -368,23 +377,23 @@ fn as_list(plan: &SubPlan, number: usize) -> Option<(Expr, Comparison, SubPlan)>
         .enumerate()
         .find_map(|(at, conjunct)| Some((at, links(conjunct)?)))?;
     let mut others = filter.iter().enumerate().filter(|(other, _)| *other != at);
-    if others.any(|(_, other)| other.has_subselect || walk::reaches_out(&other.expr)) {
+    if others.any(|(_, other)| other.has_subquery || walk::has_subquery_or_outer_ref(&other.expr)) {
         return None;
     }
     let mut select = (**select).clone();
     select.source.filter.remove(at);
-    fill(&mut select.source);
+    extract_key_conditions(&mut select.source);
     select.targets = vec![inner];
     let mut plan = plan.clone();
     plan.query.body = Body::Select(Box::new(select));
     plan.query.sort.clear();
     plan.query.columns.truncate(1);
-    (plan.once, plan.wanted) = (true, Wanted::Rows);
+    (plan.uncorrelated, plan.kind) = (true, SubqueryKind::Rows);
     Some((outer, by, plan))
 }
 
 /// `a = 1 OR a = 2` is `a IN (1, 2)`.
-fn of_or(finder: &Finder<'_>, items: &[Expr]) -> Option<KeyCondition> {
+fn or_to_in_list(builder: &ConditionBuilder<'_>, items: &[Expr]) -> Option<KeyCondition> {
     let mut first: Option<(&Expr, Comparison)> = None;
     let mut operands = Vec::new();
     for item in items {
@@ -404,11 +413,11 @@ fn of_or(finder: &Finder<'_>, items: &[Expr]) -> Option<KeyCondition> {
         operands.push(sides.1.clone());
     }
     let (expr, by) = first?;
-    finder.condition(expr, KeyOp::In, operands, by)
+    builder.condition(expr, KeyOp::In, operands, by)
 }
 
 /// Comparisons of one column, joined by `OR`: `a < 1 OR a BETWEEN 3 AND 4`.
-fn of_ranges(finder: &Finder<'_>, items: &[Expr]) -> Option<KeyCondition> {
+fn or_to_ranges(builder: &ConditionBuilder<'_>, items: &[Expr]) -> Option<KeyCondition> {
     let mut arms = Vec::new();
     let mut operands = Vec::new();
     let mut column: Option<&Expr> = None;
@@ -444,17 +453,17 @@ fn of_ranges(finder: &Finder<'_>, items: &[Expr]) -> Option<KeyCondition> {
         }
         arms.push(arm);
     }
-    let mut condition = finder.condition(column?, KeyOp::Or, operands, how?)?;
+    let mut condition = builder.condition(column?, KeyOp::Or, operands, how?)?;
     condition.arms = arms;
     Some(condition)
 }
 
 /// Comparisons with constants of several columns, joined by `OR`: `a = 1 OR b = 2 AND c = 3`.
-fn of_union(
+fn or_to_index_union(
     source: &Source,
     number: usize,
     items: &[Expr],
-    place: Option<usize>,
+    conjunct_index: Option<usize>,
 ) -> Option<KeyCondition> {
     let mut union = Vec::new();
     let mut operands: Vec<Expr> = Vec::new();
@@ -468,9 +477,9 @@ fn of_union(
             let conjunct = Conjunct {
                 expr: part.clone(),
                 uses: 0,
-                has_subselect: false,
+                has_subquery: false,
             };
-            of_conjunct(source, number, &conjunct, place, &mut found);
+            collect_from_conjunct(source, number, &conjunct, conjunct_index, &mut found);
         }
         let mut arm = Vec::new();
         for condition in found {
@@ -496,11 +505,11 @@ fn of_union(
         expr: Expr::Or(items.to_vec()),
         op: KeyOp::Union,
         operands,
-        subselect: None,
+        subquery: None,
         by: Comparison::Exact,
         uses: 0,
         constant: true,
-        conjunct: place,
+        conjunct: conjunct_index,
         arms: Vec::new(),
         union,
     })
@@ -551,13 +560,13 @@ fn flip(op: Compare) -> Compare {
     }
 }
 
-fn mirrored(by: Comparison) -> Comparison {
+fn swap_operands(by: Comparison) -> Comparison {
     match by {
-        Comparison::Classes {
+        Comparison::StorageClass {
             left,
             right,
             collation,
-        } => Comparison::Classes {
+        } => Comparison::StorageClass {
             left: right,
             right: left,
             collation,

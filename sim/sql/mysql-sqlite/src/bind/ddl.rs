@@ -5,14 +5,14 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 
 use super::table::name_indexes;
-use super::{Lowered, Lowering};
+use super::{Binder, BoundStatement};
 use crate::catalog::{ConflictAction, Table, View};
 use crate::errors;
 use crate::parse::ast::{self, AlterAction, IndexDef, Statement};
 use crate::plan::{Alter, Ddl, PlanKind, Redefinition, TableUse};
 
-impl Lowering<'_> {
-    pub(super) fn ddl(&mut self, statement: &Statement) -> Result<Lowered, DbError> {
+impl Binder<'_> {
+    pub(super) fn ddl(&mut self, statement: &Statement) -> Result<BoundStatement, DbError> {
         let own_text: Arc<str> = self.text[self.offset..self.end].into();
         let (ddl, tag) = match statement {
             Statement::CreateTable(create) => {
@@ -24,7 +24,7 @@ impl Lowering<'_> {
                     return Err(self.no_such_main_table(&create.table.name));
                 }
                 let table = self.table(&create.table)?;
-                self.touch(&table, TableUse::Write);
+                self.record_table_use(&table, TableUse::Write);
                 let def = IndexDef {
                     name: Some(create.name.clone()),
                     keys: create.keys.clone(),
@@ -34,7 +34,7 @@ impl Lowering<'_> {
                 let mut index = self.index(&table, &def, create.unique)?;
                 if let Some(filter) = &create.filter {
                     let place = "partial index WHERE clauses";
-                    index.filter = Some(self.steady_expr(&table, filter, place)?);
+                    index.filter = Some(self.deterministic_expr(&table, filter, place)?);
                 }
                 index.from_constraint = false;
                 let ddl = Ddl::CreateIndex {
@@ -54,8 +54,8 @@ impl Lowering<'_> {
             } => {
                 // SQLite looks at the query of a view when it is used.
                 if !self.is_sqlite() {
-                    let lowered = self.query(query)?;
-                    self.renamed(lowered.columns, columns, name.name.at)?;
+                    let bound = self.query(query)?;
+                    self.rename_columns(bound.columns, columns, name.name.at)?;
                 }
                 let view = View {
                     name: name.name.name.clone(),
@@ -132,7 +132,7 @@ impl Lowering<'_> {
             }
             Statement::AlterTable { name, actions } => {
                 let table = self.table(name)?;
-                self.touch(&table, TableUse::Write);
+                self.record_table_use(&table, TableUse::Write);
                 if self.is_sqlite() {
                     let change = self.redefinition(&table, actions)?;
                     let ddl = Ddl::Redefine { table, change };
@@ -140,33 +140,33 @@ impl Lowering<'_> {
                 }
                 // Indexes go before the columns that they are on, and come after them.
                 let mut in_order: Vec<&AlterAction> = actions.iter().collect();
-                in_order.sort_by_key(|action| order_of(action));
-                let mut lowered = Vec::new();
+                in_order.sort_by_key(|action| action_rank(action));
+                let mut bound = Vec::new();
                 let mut changed = Arc::clone(&table);
                 for action in in_order {
                     let these = self.alter(&changed, action)?;
                     for action in &these {
                         Arc::make_mut(&mut changed).apply(action);
                     }
-                    lowered.extend(these);
+                    bound.extend(these);
                 }
                 let ddl = Ddl::AlterTable {
                     table,
-                    actions: lowered,
+                    actions: bound,
                 };
                 (ddl, "ALTER TABLE")
             }
             Statement::Truncate(name) => {
                 let table = self.table(name)?;
-                self.touch(&table, TableUse::Write);
+                self.record_table_use(&table, TableUse::Write);
                 (Ddl::Truncate(table), "TRUNCATE TABLE")
             }
             Statement::Rename(pairs) => {
-                let mut lowered = Vec::new();
+                let mut bound = Vec::new();
                 for (from, to) in pairs {
-                    lowered.push((self.table(from)?, to.name.name.clone()));
+                    bound.push((self.table(from)?, to.name.name.clone()));
                 }
-                (Ddl::Rename(lowered), "RENAME TABLE")
+                (Ddl::Rename(bound), "RENAME TABLE")
             }
             Statement::CreateProgram {
                 code,
@@ -236,7 +236,7 @@ impl Lowering<'_> {
             Some(position) => Ok(position),
             None => {
                 let shown = &name.name;
-                Err(errors::either(
+                Err(errors::for_dialect(
                     l.dialect,
                     1054,
                     "42S22",
@@ -258,7 +258,7 @@ impl Lowering<'_> {
                 let column = self.column(def, collation)?;
                 if table.column(&column.name).is_some() {
                     let shown = &column.name;
-                    return Err(errors::either(
+                    return Err(errors::for_dialect(
                         self.dialect,
                         1060,
                         "42S21",
@@ -272,20 +272,22 @@ impl Lowering<'_> {
                     Some(None) => Some(0),
                     Some(Some(name)) => Some(position(self, name)? + 1),
                 };
-                let mut grown = (**table).clone();
-                let place = grown.columns.len();
-                grown.columns.push(column.clone());
-                let before = grown.indexes.len();
-                self.column_constraints(&mut grown, place, def)?;
+                let mut extended = (**table).clone();
+                let place = extended.columns.len();
+                extended.columns.push(column.clone());
+                let before = extended.indexes.len();
+                self.column_constraints(&mut extended, place, def)?;
                 if !self.is_sqlite() {
-                    name_indexes(&mut grown);
+                    name_indexes(&mut extended);
                 }
-                if grown.checks.len() > table.checks.len()
-                    || grown.foreign_keys.len() > table.foreign_keys.len()
+                if extended.checks.len() > table.checks.len()
+                    || extended.foreign_keys.len() > table.foreign_keys.len()
                 {
                     return errors::unsupported("a constraint of an added column", def.name.at);
                 }
-                let indexes = grown.indexes.split_off(before.min(grown.indexes.len()));
+                let indexes = extended
+                    .indexes
+                    .split_off(before.min(extended.indexes.len()));
                 vec![Alter::AddColumn {
                     column: Box::new(column),
                     at,
@@ -367,16 +369,16 @@ impl Lowering<'_> {
                 vec![Alter::SetDefault(position(self, name)?, value)]
             }
             AlterAction::AddConstraint(constraint) => {
-                let mut grown = (**table).clone();
-                self.constraint(&mut grown, constraint)?;
-                name_indexes(&mut grown);
-                let mut actions: Vec<Alter> = grown.indexes[table.indexes.len()..]
+                let mut extended = (**table).clone();
+                self.constraint(&mut extended, constraint)?;
+                name_indexes(&mut extended);
+                let mut actions: Vec<Alter> = extended.indexes[table.indexes.len()..]
                     .iter()
                     .map(|index| Alter::AddIndex(Box::new(index.clone())))
                     .collect();
-                let keys = grown.foreign_keys.split_off(table.foreign_keys.len());
+                let keys = extended.foreign_keys.split_off(table.foreign_keys.len());
                 actions.extend(keys.into_iter().map(Alter::AddForeignKey));
-                if grown.checks.len() > table.checks.len() {
+                if extended.checks.len() > table.checks.len() {
                     return errors::unsupported("adding a CHECK constraint", self.offset);
                 }
                 actions
@@ -396,7 +398,7 @@ impl Lowering<'_> {
                 }
                 vec![Alter::DropForeignKey(name.name.clone())]
             }
-            AlterAction::IfNeeded(action)
+            AlterAction::Conditional(action)
                 if let AlterAction::AddConstraint(ast::Constraint::Key(def)) = &**action
                     && let Some(name) = &def.name
                     && table.index(&name.name).is_some() =>
@@ -405,7 +407,7 @@ impl Lowering<'_> {
                 self.warnings.push((1061, message));
                 Vec::new()
             }
-            AlterAction::IfNeeded(action) => match self.alter(table, action) {
+            AlterAction::Conditional(action) => match self.alter(table, action) {
                 Err(error) if ["1060", "1061", "1091"].contains(&&*error.code) => {
                     let code = error.code.parse().unwrap_or(0);
                     self.warnings.push((code, error.message.to_string()));
@@ -431,12 +433,12 @@ impl Lowering<'_> {
 }
 
 /// When an action of `ALTER TABLE` has its turn.
-fn order_of(action: &AlterAction) -> u8 {
+fn action_rank(action: &AlterAction) -> u8 {
     match action {
         AlterAction::DropForeignKey(_) => 0,
         AlterAction::DropIndex(_) | AlterAction::DropPrimaryKey => 1,
         AlterAction::AddConstraint(_) => 3,
-        AlterAction::IfNeeded(action) => order_of(action),
+        AlterAction::Conditional(action) => action_rank(action),
         _ => 2,
     }
 }

@@ -6,18 +6,22 @@
 
 use rowlock_model::Dialect;
 
-use super::{Lowering, rules};
+use super::{Binder, rules};
 use crate::plan::expr::{Expr, HostFunction};
-use crate::plan::query::{Body, Conjunct, OutputColumn, Query, Source, SubPlan, Wanted};
+use crate::plan::query::{Body, Conjunct, OutputColumn, Query, Source, SubPlan, SubqueryKind};
 use crate::plan::walk;
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// Puts such conditions of a query into sub-selects that are run first, once.
-    pub(super) fn compute_early(&mut self, source: &mut Source) {
+    pub(super) fn hoist_const_conditions(&mut self, source: &mut Source) {
         if self.dialect != Dialect::MySql || source.from.is_none() {
             return;
         }
-        for conjunct in source.filter.iter_mut().filter(|c| is_early(c)) {
+        for conjunct in source
+            .filter
+            .iter_mut()
+            .filter(|c| is_const_lock_condition(c))
+        {
             let plan = SubPlan {
                 id: self.next_subplan(),
                 query: Query {
@@ -30,26 +34,26 @@ impl Lowering<'_> {
                     sort: Vec::new(),
                     limit: None,
                     offset: None,
-                    counts_all: false,
+                    calc_found_rows: false,
                 },
-                wanted: Wanted::Scalar,
-                once: true,
+                kind: SubqueryKind::Scalar,
+                uncorrelated: true,
                 in_write: false,
             };
             conjunct.expr = Expr::Subquery(Box::new(plan.clone()));
-            self.early.push((self.levels.len(), plan));
+            self.const_subqueries.push((self.levels.len(), plan));
         }
     }
 
     /// The conditions in the order in which they are computed: those of outer levels first.
-    pub(super) fn early_in_order(&mut self) -> Vec<SubPlan> {
-        let mut early = std::mem::take(&mut self.early);
+    pub(super) fn take_const_subqueries(&mut self) -> Vec<SubPlan> {
+        let mut early = std::mem::take(&mut self.const_subqueries);
         early.sort_by_key(|(levels, _)| *levels);
         early.into_iter().map(|(_, plan)| plan).collect()
     }
 }
 
-fn is_early(conjunct: &Conjunct) -> bool {
+fn is_const_lock_condition(conjunct: &Conjunct) -> bool {
     let mut locks = false;
     walk::expr(&mut conjunct.expr.clone(), 0, &mut |expr, _| {
         locks |= matches!(
@@ -65,5 +69,5 @@ fn is_early(conjunct: &Conjunct) -> bool {
         );
         true
     });
-    locks && conjunct.uses == 0 && !walk::reaches_out(&conjunct.expr)
+    locks && conjunct.uses == 0 && !walk::has_subquery_or_outer_ref(&conjunct.expr)
 }

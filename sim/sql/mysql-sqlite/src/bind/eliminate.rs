@@ -1,7 +1,7 @@
 //! Table elimination (MariaDB): the inner side of an outer join that nobody reads, and of which there is at most
 //! one row, changes no result. It is not joined at all, and so not locked.
 
-use super::conditions::entries_of;
+use super::conditions::join_entries;
 use crate::catalog::Index;
 use crate::plan::expr::Expr;
 use crate::plan::query::{
@@ -10,7 +10,7 @@ use crate::plan::query::{
 use crate::plan::walk;
 
 /// Leaves out of a query what it does not need.
-pub(super) fn of_query(query: &mut Query) {
+pub(super) fn eliminate_in_query(query: &mut Query) {
     let Body::Select(select) = &mut query.body else {
         return;
     };
@@ -19,8 +19,10 @@ pub(super) fn of_query(query: &mut Query) {
     }
     let mut source = std::mem::take(&mut select.source);
     let mut needed = 0;
-    walk::query(query, 0, &mut |expr, depth| note(expr, depth, &mut needed));
-    of_source(&mut source, needed);
+    walk::query(query, 0, &mut |expr, depth| {
+        record_entry(expr, depth, &mut needed)
+    });
+    eliminate_in_source(&mut source, needed);
     if let Body::Select(select) = &mut query.body {
         select.source = source;
     }
@@ -28,16 +30,18 @@ pub(super) fn of_query(query: &mut Query) {
 
 /// Leaves out of a source what neither it nor the rest of the statement needs; `needed` are the entries that
 /// the rest reads or writes, as a bit set.
-pub(super) fn of_source(source: &mut Source, mut needed: u64) {
+pub(super) fn eliminate_in_source(source: &mut Source, mut needed: u64) {
     let Some(mut from) = source.from.take() else {
         return;
     };
     for conjunct in &source.filter {
-        needed |= entries(conjunct);
+        needed |= referenced_entries(conjunct);
     }
     for entry in &mut source.range {
         if let RangeKind::Subquery(inner) = &mut entry.kind {
-            walk::query(inner, 1, &mut |expr, depth| note(expr, depth, &mut needed));
+            walk::query(inner, 1, &mut |expr, depth| {
+                record_entry(expr, depth, &mut needed)
+            });
         }
     }
     let mut joins = Vec::new();
@@ -46,7 +50,7 @@ pub(super) fn of_source(source: &mut Source, mut needed: u64) {
         // What the condition of another join reads is kept, even if that one goes.
         let others = joins.iter().filter(|join| join.inner & !inner != 0);
         let elsewhere = others.fold(needed, |all, join| all | join.uses);
-        elsewhere & inner == 0 && is_single(&source.range, inner)
+        elsewhere & inner == 0 && matches_at_most_one_row(&source.range, inner)
     };
     let unused: Vec<u64> = joins
         .iter()
@@ -67,7 +71,7 @@ fn has_candidate(from: Option<&From>) -> bool {
 }
 
 /// A join as its condition sees it.
-struct Joined {
+struct JoinInfo {
     outer: bool,
     /// The entries that go with it: of an outer join its inner side, of another one both.
     inner: u64,
@@ -75,7 +79,7 @@ struct Joined {
     uses: u64,
 }
 
-fn collect(from: &From, out: &mut Vec<Joined>) {
+fn collect(from: &From, out: &mut Vec<JoinInfo>) {
     if let From::Join {
         kind,
         left,
@@ -84,10 +88,10 @@ fn collect(from: &From, out: &mut Vec<Joined>) {
     } = from
     {
         let outer = *kind == Join::Left;
-        out.push(Joined {
+        out.push(JoinInfo {
             outer,
-            inner: entries_of(if outer { right } else { from }),
-            uses: on.iter().fold(0, |all, c| all | entries(c)),
+            inner: join_entries(if outer { right } else { from }),
+            uses: on.iter().fold(0, |all, c| all | referenced_entries(c)),
         });
         collect(left, out);
         collect(right, out);
@@ -101,7 +105,7 @@ fn remove(from: &mut From, unused: &[u64]) {
         right,
         ..
     } = from
-        && unused.contains(&entries_of(right))
+        && unused.contains(&join_entries(right))
     {
         *from = std::mem::replace(&mut **left, From::Entry(0));
     }
@@ -113,11 +117,12 @@ fn remove(from: &mut From, unused: &[u64]) {
 
 /// `ON` finds at most one row of these entries: its conditions fix all columns of a unique index of each, with
 /// what is outside or fixed already.
-fn is_single(range: &[RangeEntry], inner: u64) -> bool {
+fn matches_at_most_one_row(range: &[RangeEntry], inner: u64) -> bool {
     let mut free = inner;
     loop {
-        let fixed = (0..range.len())
-            .find(|number| free & (1 << number) != 0 && is_fixed(&range[*number], free));
+        let fixed = (0..range.len()).find(|number| {
+            free & (1 << number) != 0 && has_bound_unique_key(&range[*number], free)
+        });
         match fixed {
             Some(number) => free &= !(1 << number),
             None => return free == 0,
@@ -125,14 +130,14 @@ fn is_single(range: &[RangeEntry], inner: u64) -> bool {
     }
 }
 
-fn is_fixed(entry: &RangeEntry, free: u64) -> bool {
+fn has_bound_unique_key(entry: &RangeEntry, free: u64) -> bool {
     let RangeKind::Table(table) = &entry.kind else {
         return false;
     };
     let is_equal = |c: &KeyCondition| {
         c.conjunct.is_none()
             && c.uses & free == 0
-            && c.subselect.is_none()
+            && c.subquery.is_none()
             && (c.op == KeyOp::Eq || c.op == KeyOp::In && c.operands.len() == 1)
     };
     let has_value = |column: Option<usize>| {
@@ -145,15 +150,15 @@ fn is_fixed(entry: &RangeEntry, free: u64) -> bool {
 }
 
 /// The entries of its level that a condition reads, also in its sub-selects.
-fn entries(conjunct: &Conjunct) -> u64 {
+fn referenced_entries(conjunct: &Conjunct) -> u64 {
     let mut found = conjunct.uses;
     walk::expr(&mut conjunct.expr.clone(), 0, &mut |expr, depth| {
-        note(expr, depth, &mut found)
+        record_entry(expr, depth, &mut found)
     });
     found
 }
 
-fn note(expr: &Expr, depth: u32, found: &mut u64) -> bool {
+fn record_entry(expr: &Expr, depth: u32, found: &mut u64) -> bool {
     if let Expr::Column { level, entry, .. } = expr
         && *level == depth
     {

@@ -2,25 +2,25 @@
 
 use rowlock_model::{DbError, Dialect, Value};
 
-use super::Lowering;
-use super::rules::{self, Typed};
+use super::Binder;
+use super::rules::{self, TypedExpr};
 use crate::errors;
 use crate::functions::Function;
 use crate::parse::ast::{Node, NodeKind};
-use crate::plan::expr::{Binary, Compare, Expr, HostFunction, Match, Numbers, Unary};
-use crate::plan::query::{Kind, Ty, Wanted};
+use crate::plan::expr::{Arithmetic, Binary, Compare, Expr, HostFunction, Match, Unary};
+use crate::plan::query::{Kind, SubqueryKind, Ty};
 use crate::types::{Collation, DeclaredType};
 use crate::value::as_decimal;
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// An expression of one column.
-    pub(super) fn expr(&mut self, node: &Node) -> Result<Typed, DbError> {
+    pub(super) fn expr(&mut self, node: &Node) -> Result<TypedExpr, DbError> {
         let at = node.at;
         match &node.kind {
-            NodeKind::Null => Ok(self.plain(Expr::Const(Value::Null), Kind::Null, at)),
+            NodeKind::Null => Ok(self.with_kind(Expr::Const(Value::Null), Kind::Null, at)),
             NodeKind::Bool(b) => {
                 let expr = Expr::Const(Value::Int(i64::from(*b)));
-                Ok(self.typed(expr, rules::truth(self.dialect), at))
+                Ok(self.typed(expr, rules::boolean(self.dialect), at))
             }
             NodeKind::Integer(text) => self.integer(text, at),
             NodeKind::Decimal(text) => self.decimal(text, at),
@@ -32,7 +32,7 @@ impl Lowering<'_> {
             }
             NodeKind::Blob(bytes) => {
                 let value = Value::Bytes(bytes.as_slice().into());
-                let mut ty = rules::plain(Kind::Bytes, self.dialect);
+                let mut ty = rules::default_type(Kind::Bytes, self.dialect);
                 ty.width.chars = bytes.len() as u32;
                 Ok(self.typed(Expr::Const(value), ty, at))
             }
@@ -42,9 +42,9 @@ impl Lowering<'_> {
                     true => Kind::Any,
                     false => self.params.get(*i).copied().unwrap_or(Kind::Any),
                 };
-                Ok(self.plain(Expr::Param(*i), kind, at))
+                Ok(self.with_kind(Expr::Param(*i), kind, at))
             }
-            NodeKind::Name(parts) => self.name(parts, at),
+            NodeKind::Name(parts) => self.column_ref(parts, at),
             NodeKind::UserVariable(name) => Ok(self.user_variable(name, None, at)),
             NodeKind::Assign(name, value) => {
                 let value = self.expr(value)?;
@@ -61,33 +61,33 @@ impl Lowering<'_> {
                     name: name.into(),
                     global,
                 };
-                let kind = self.catalog.kind_of_variable(name);
-                Ok(self.plain(expr, kind, at))
+                let kind = self.catalog.variable_kind(name);
+                Ok(self.with_kind(expr, kind, at))
             }
-            NodeKind::Default(None) => Ok(self.plain(Expr::Default, Kind::Any, at)),
+            NodeKind::Default(None) => Ok(self.with_kind(Expr::Default, Kind::Any, at)),
             NodeKind::Default(Some(_)) => errors::unsupported("DEFAULT(column)", at),
             NodeKind::ValuesOf(column) => self.values_of(column, at),
             NodeKind::Unary(op, inner) => self.unary(*op, inner, at),
             NodeKind::Binary(op, left, right) => self.binary(*op, left, right, at),
             NodeKind::Not(inner) => {
                 let inner = self.expr(inner)?;
-                Ok(self.truth(Expr::Not(Box::new(inner.expr)), at))
+                Ok(self.predicate(Expr::Not(Box::new(inner.expr)), at))
             }
             NodeKind::And(left, right) => {
                 let mut items = Vec::new();
                 self.flatten(left, true, &mut items)?;
                 self.flatten(right, true, &mut items)?;
-                Ok(self.truth(Expr::And(items), at))
+                Ok(self.predicate(Expr::And(items), at))
             }
             NodeKind::Or(left, right) => {
                 let mut items = Vec::new();
                 self.flatten(left, false, &mut items)?;
                 self.flatten(right, false, &mut items)?;
-                Ok(self.truth(Expr::Or(items), at))
+                Ok(self.predicate(Expr::Or(items), at))
             }
             NodeKind::Xor(left, right) => {
                 let sides = Box::new((self.expr(left)?.expr, self.expr(right)?.expr));
-                Ok(self.truth(Expr::Xor(sides), at))
+                Ok(self.predicate(Expr::Xor(sides), at))
             }
             NodeKind::Compare(op, left, right) => self.compare(*op, left, right, at),
             NodeKind::Quantified {
@@ -95,7 +95,7 @@ impl Lowering<'_> {
                 all,
                 left,
                 query,
-            } => self.any_of_rows(*op, *all, left, query, at),
+            } => self.quantified(*op, *all, left, query, at),
             NodeKind::Between {
                 expr,
                 low,
@@ -109,7 +109,7 @@ impl Lowering<'_> {
                     by,
                     negated: *negated,
                 };
-                Ok(self.truth(between, at))
+                Ok(self.predicate(between, at))
             }
             NodeKind::InList {
                 expr,
@@ -121,9 +121,9 @@ impl Lowering<'_> {
                 query,
                 negated,
             } => {
-                let found = self.any_of_rows(Compare::Eq, false, expr, query, at)?;
+                let found = self.quantified(Compare::Eq, false, expr, query, at)?;
                 Ok(match negated {
-                    true => self.truth(Expr::Not(Box::new(found.expr)), at),
+                    true => self.predicate(Expr::Not(Box::new(found.expr)), at),
                     false => found,
                 })
             }
@@ -133,7 +133,7 @@ impl Lowering<'_> {
                     expr,
                     negated: *negated,
                 };
-                Ok(self.truth(is_null, at))
+                Ok(self.predicate(is_null, at))
             }
             NodeKind::IsTruth {
                 expr,
@@ -146,7 +146,7 @@ impl Lowering<'_> {
                     value: *value,
                     negated: *negated,
                 };
-                Ok(self.truth(is, at))
+                Ok(self.predicate(is, at))
             }
             NodeKind::Match {
                 kind,
@@ -170,7 +170,7 @@ impl Lowering<'_> {
                     collation,
                     negated: *negated,
                 };
-                Ok(self.truth(matches, at))
+                Ok(self.predicate(matches, at))
             }
             NodeKind::Case {
                 operand,
@@ -183,11 +183,11 @@ impl Lowering<'_> {
                     None => Vec::new(),
                 };
                 let function = HostFunction::Raise(*action);
-                let ty = rules::plain(Kind::Null, self.dialect);
+                let ty = rules::default_type(Kind::Null, self.dialect);
                 Ok(self.typed(Expr::Host { function, args }, ty, at))
             }
             NodeKind::Cast(inner, ty) => self.cast(inner, ty, at),
-            NodeKind::Binarily(inner) => {
+            NodeKind::BinaryCast(inner) => {
                 let mut inner = self.expr(inner)?;
                 inner.ty.collation = Collation::Binary;
                 inner.ty.coercibility = 0;
@@ -195,7 +195,7 @@ impl Lowering<'_> {
             }
             NodeKind::Collate(inner, name) => {
                 let mut inner = self.expr(inner)?;
-                inner.ty.collation = self.collation_named(name)?;
+                inner.ty.collation = self.resolve_collation(name)?;
                 if self.is_sqlite() {
                     inner.ty.declared = None;
                 }
@@ -231,10 +231,10 @@ impl Lowering<'_> {
                     function: crate::functions::Function::TimestampDiff,
                     args,
                 };
-                Ok(self.plain(call, Kind::Int, at))
+                Ok(self.with_kind(call, Kind::Int, at))
             }
             NodeKind::Call(call) => self.call(call, node),
-            NodeKind::Row(_) => Err(errors::either(
+            NodeKind::Row(_) => Err(errors::for_dialect(
                 self.dialect,
                 1241,
                 "21000",
@@ -243,13 +243,13 @@ impl Lowering<'_> {
             )
             .at(at)),
             NodeKind::Subquery(query) => {
-                let plan = self.subplan(query, Wanted::Scalar, 1)?;
+                let plan = self.subplan(query, SubqueryKind::Scalar, 1)?;
                 let column = &plan.query.columns[0];
                 let mut ty = column.ty.clone();
                 if !self.is_sqlite() {
                     ty.declared = None;
                 }
-                Ok(Typed {
+                Ok(TypedExpr {
                     expr: Expr::Subquery(Box::new(plan)),
                     ty,
                     at,
@@ -257,25 +257,25 @@ impl Lowering<'_> {
             }
             NodeKind::Exists(query) => {
                 let before = std::mem::replace(&mut self.in_exists, true);
-                let plan = self.subplan(query, Wanted::Exists, 0);
+                let plan = self.subplan(query, SubqueryKind::Exists, 0);
                 self.in_exists = before;
                 let plan = plan?;
-                Ok(self.truth(Expr::Exists(Box::new(plan)), at))
+                Ok(self.predicate(Expr::Exists(Box::new(plan)), at))
             }
         }
     }
 
-    pub(super) fn plain(&self, expr: Expr, kind: Kind, at: usize) -> Typed {
-        Typed::new(expr, kind, self.dialect, at)
+    pub(super) fn with_kind(&self, expr: Expr, kind: Kind, at: usize) -> TypedExpr {
+        TypedExpr::new(expr, kind, self.dialect, at)
     }
 
-    pub(super) fn typed(&self, expr: Expr, ty: Ty, at: usize) -> Typed {
-        Typed { expr, ty, at }
+    pub(super) fn typed(&self, expr: Expr, ty: Ty, at: usize) -> TypedExpr {
+        TypedExpr { expr, ty, at }
     }
 
     /// A condition.
-    pub(super) fn truth(&self, expr: Expr, at: usize) -> Typed {
-        self.typed(expr, rules::truth(self.dialect), at)
+    pub(super) fn predicate(&self, expr: Expr, at: usize) -> TypedExpr {
+        self.typed(expr, rules::boolean(self.dialect), at)
     }
 
     fn flatten(&mut self, node: &Node, and: bool, out: &mut Vec<Expr>) -> Result<(), DbError> {
@@ -291,15 +291,15 @@ impl Lowering<'_> {
         }
     }
 
-    fn unary(&mut self, op: Unary, inner: &Node, at: usize) -> Result<Typed, DbError> {
+    fn unary(&mut self, op: Unary, inner: &Node, at: usize) -> Result<TypedExpr, DbError> {
         // The smallest integer is written with a minus in front of a number that is none.
         if let (Unary::Negate, NodeKind::Integer(text)) = (op, &inner.kind)
             && text == "9223372036854775808"
         {
-            return Ok(self.plain(Expr::Const(Value::Int(i64::MIN)), Kind::Int, at));
+            return Ok(self.with_kind(Expr::Const(Value::Int(i64::MIN)), Kind::Int, at));
         }
         let inner = self.expr(inner)?;
-        let inner = self.enum_place(inner);
+        let inner = self.in_numeric_context(inner);
         if op == Unary::Negate
             && let Expr::Const(value) = &inner.expr
         {
@@ -310,15 +310,16 @@ impl Lowering<'_> {
                 _ => None,
             };
             // Of a number that is negative already MySQL makes a decimal.
-            let again = self.dialect == Dialect::MySql && matches!(value, Value::Int(i) if *i < 0);
-            if let (Some(value), false) = (negative, again) {
+            let is_double_negation =
+                self.dialect == Dialect::MySql && matches!(value, Value::Int(i) if *i < 0);
+            if let (Some(value), false) = (negative, is_double_negation) {
                 let mut ty = inner.ty;
                 if self.dialect == Dialect::MariaDb && matches!(value, Value::Int(_)) {
                     ty = rules::literal(&value, self.dialect);
                 }
                 return Ok(self.typed(Expr::Const(value), ty, at));
             }
-            if again {
+            if is_double_negation {
                 let ty = rules::decimal(inner.ty.width.digits, 0, self.dialect);
                 let value = as_decimal(value);
                 return Ok(self.typed(Expr::Const(Value::Decimal(-value)), ty, at));
@@ -327,25 +328,28 @@ impl Lowering<'_> {
         if op == Unary::Plus && matches!(inner.expr, Expr::Const(_)) {
             return Ok(inner);
         }
-        let (numbers, ty) = match op {
+        let (arithmetic, ty) = match op {
             Unary::Plus => {
                 let mut ty = inner.ty.clone();
                 ty.affinity = None;
                 ty.declared = None;
-                (Numbers::Dynamic, ty)
+                (Arithmetic::Dynamic, ty)
             }
             Unary::BitNot => match self.is_sqlite() {
-                true => (Numbers::Dynamic, rules::plain(Kind::Any, self.dialect)),
+                true => (
+                    Arithmetic::Dynamic,
+                    rules::default_type(Kind::Any, self.dialect),
+                ),
                 false => (
-                    Numbers::Unsigned,
-                    rules::plain(Kind::Unsigned, self.dialect),
+                    Arithmetic::Unsigned,
+                    rules::default_type(Kind::Unsigned, self.dialect),
                 ),
             },
             Unary::Negate => rules::negation(&inner.ty, self.dialect),
         };
         let expr = Expr::Unary {
             op,
-            numbers,
+            arithmetic,
             expr: Box::new(inner.expr),
         };
         Ok(self.typed(expr, ty, at))
@@ -353,35 +357,37 @@ impl Lowering<'_> {
 
     /// The value of an `ENUM` as the number that it is where numbers are wanted, and in an order; so are
     /// literals like `0x1f`.
-    pub(super) fn enum_place(&self, of: Typed) -> Typed {
-        if let Expr::Const(Value::Bytes(bytes)) = &of.expr
+    pub(super) fn in_numeric_context(&self, operand: TypedExpr) -> TypedExpr {
+        if let Expr::Const(Value::Bytes(bytes)) = &operand.expr
             && !self.is_sqlite()
             && bytes.len() <= 7
         {
             // MariaDB takes x'1f' for a text, and so does everybody _binary 'x'.
-            let literal = self.text.get(of.at..).unwrap_or_default();
+            let literal = self.text.get(operand.at..).unwrap_or_default();
             let is_text = literal.starts_with('_')
                 || self.dialect == Dialect::MariaDb && literal.starts_with(['x', 'X']);
             if !is_text {
-                let number = number_of(bytes);
+                let number = bytes_to_int(bytes);
                 let ty = rules::int(number.to_string().len() as u32, self.dialect);
-                return self.typed(Expr::Const(Value::Int(number)), ty, of.at);
+                return self.typed(Expr::Const(Value::Int(number)), ty, operand.at);
             }
         }
-        let Some(DeclaredType::Enum(labels)) = &of.ty.declared else {
-            return of;
+        let Some(DeclaredType::Enum(labels)) = &operand.ty.declared else {
+            return operand;
         };
         let labels = labels.iter().cloned().map(|l| Expr::Const(Value::Text(l)));
         let expr = Expr::Call {
-            function: Function::EnumPlace,
-            args: std::iter::once(of.expr.clone()).chain(labels).collect(),
+            function: Function::EnumIndex,
+            args: std::iter::once(operand.expr.clone())
+                .chain(labels)
+                .collect(),
         };
         // MySQL computes with it in floating point.
         let ty = match self.dialect {
             Dialect::MariaDb => rules::int(2, self.dialect),
-            _ => rules::plain(Kind::Double, self.dialect),
+            _ => rules::default_type(Kind::Double, self.dialect),
         };
-        self.typed(expr, ty, of.at)
+        self.typed(expr, ty, operand.at)
     }
 
     fn binary(
@@ -390,21 +396,27 @@ impl Lowering<'_> {
         left: &Node,
         right: &Node,
         at: usize,
-    ) -> Result<Typed, DbError> {
+    ) -> Result<TypedExpr, DbError> {
         let (mut left, mut right) = (self.expr(left)?, self.expr(right)?);
         if op != Binary::Concat {
-            (left, right) = (self.enum_place(left), self.enum_place(right));
+            (left, right) = (
+                self.in_numeric_context(left),
+                self.in_numeric_context(right),
+            );
         }
-        let (numbers, ty) = match op {
-            Binary::Concat => (Numbers::Dynamic, rules::plain(Kind::Text, self.dialect)),
+        let (arithmetic, ty) = match op {
+            Binary::Concat => (
+                Arithmetic::Dynamic,
+                rules::default_type(Kind::Text, self.dialect),
+            ),
             _ => {
-                let digits = self.catalog.division_digits();
+                let digits = self.catalog.div_precision_increment();
                 rules::arithmetic(op, &left.ty, &right.ty, digits, self.dialect)
             }
         };
         let expr = Expr::Binary {
             op,
-            numbers,
+            arithmetic,
             sides: Box::new((left.expr, right.expr)),
         };
         Ok(self.typed(expr, ty, at))
@@ -416,44 +428,44 @@ impl Lowering<'_> {
         branches: &[(Node, Node)],
         otherwise: Option<&Node>,
         at: usize,
-    ) -> Result<Typed, DbError> {
+    ) -> Result<TypedExpr, DbError> {
         let operand = match operand {
             Some(node) => Some(self.expr(node)?),
             None => None,
         };
-        let mut lowered = Vec::new();
+        let mut conditions = Vec::new();
         let mut results = Vec::new();
         for (when, then) in branches {
             let when = self.expr(when)?;
             let when = match &operand {
-                Some(operand) => self.compared(Compare::Eq, operand.clone(), when),
+                Some(operand) => self.comparison_expr(Compare::Eq, operand.clone(), when),
                 None => when.expr,
             };
             results.push(self.expr(then)?);
-            lowered.push(when);
+            conditions.push(when);
         }
         if let Some(node) = otherwise {
             results.push(self.expr(node)?);
         }
-        let (mut results, ty) = self.united(results);
+        let (mut results, ty) = self.unify_values(results);
         let otherwise = match otherwise {
             Some(_) => results.pop().unwrap_or(Expr::Const(Value::Null)),
             None => Expr::Const(Value::Null),
         };
         let expr = Expr::Case {
-            branches: lowered.into_iter().zip(results).collect(),
+            branches: conditions.into_iter().zip(results).collect(),
             otherwise: Box::new(otherwise),
         };
         Ok(self.typed(expr, ty, at))
     }
 }
 
-fn number_of(bytes: &[u8]) -> i64 {
+fn bytes_to_int(bytes: &[u8]) -> i64 {
     bytes.iter().fold(0, |n, byte| n << 8 | i64::from(*byte))
 }
 
 /// A literal like `0x1f` that goes into a column of numbers is one (MySQL).
-pub(super) fn literal_for(ty: &DeclaredType, value: &mut Expr) {
+pub(super) fn coerce_hex_literal(ty: &DeclaredType, value: &mut Expr) {
     let is_number = matches!(
         ty,
         DeclaredType::Int { .. }
@@ -465,6 +477,6 @@ pub(super) fn literal_for(ty: &DeclaredType, value: &mut Expr) {
         && is_number
         && bytes.len() <= 7
     {
-        *value = Expr::Const(Value::Int(number_of(bytes)));
+        *value = Expr::Const(Value::Int(bytes_to_int(bytes)));
     }
 }

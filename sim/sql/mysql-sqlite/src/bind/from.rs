@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Dialect};
 
 use super::names::Level;
-use super::rules::{self, Typed};
-use super::{Clause, Lowering, VisibleCte};
+use super::rules::{self, TypedExpr};
+use super::{Binder, Clause, VisibleCte};
 use crate::catalog::{Relation, Table, View};
 use crate::errors;
 use crate::functions::table_function::TableFunction;
@@ -20,7 +20,7 @@ use crate::plan::query::{
 use crate::plan::walk;
 use crate::types::{Affinity, Collation, DeclaredType};
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// All items of a `FROM`, joined.
     pub(super) fn from(&mut self, items: &[TableRef]) -> Result<Option<From>, DbError> {
         let mut joined: Option<From> = None;
@@ -42,7 +42,7 @@ impl Lowering<'_> {
     fn table_ref(&mut self, item: &TableRef) -> Result<From, DbError> {
         match item {
             TableRef::Table { name, alias, hints } => {
-                let entry = self.named(name, alias.as_ref(), hints)?;
+                let entry = self.named_relation(name, alias.as_ref(), hints)?;
                 self.add_entry(entry).map(From::Entry)
             }
             TableRef::Derived {
@@ -106,7 +106,7 @@ impl Lowering<'_> {
             if let Expr::Column { entry, column, .. } = hidden.expr {
                 self.level().merged.push((entry as usize, column as usize));
             }
-            let expr = self.compared(Compare::Eq, l, r);
+            let expr = self.comparison_expr(Compare::Eq, l, r);
             conjuncts.push(conjunct(expr));
         }
         let (kind, left, right) = match kind {
@@ -155,7 +155,7 @@ impl Lowering<'_> {
         column: &Ident,
         entries: std::ops::Range<usize>,
         at: usize,
-    ) -> Result<Typed, DbError> {
+    ) -> Result<TypedExpr, DbError> {
         let level = self.level();
         for entry in entries {
             let columns = &level.range[entry].columns;
@@ -165,7 +165,7 @@ impl Lowering<'_> {
             if let Some(position) = position
                 && !level.merged.contains(&(entry, position))
             {
-                return Ok(Typed {
+                return Ok(TypedExpr {
                     expr: Expr::Column {
                         level: 0,
                         entry: entry as u32,
@@ -177,7 +177,7 @@ impl Lowering<'_> {
             }
         }
         let shown = &column.name;
-        Err(errors::either(
+        Err(errors::for_dialect(
             self.dialect,
             1054,
             "42S22",
@@ -219,7 +219,7 @@ impl Lowering<'_> {
     }
 
     /// A table, view or common table expression by its name.
-    fn named(
+    fn named_relation(
         &mut self,
         name: &TableName,
         alias: Option<&Ident>,
@@ -239,7 +239,7 @@ impl Lowering<'_> {
         }
         match self.relation(name)? {
             Relation::Table(table) => {
-                self.touch(&table, TableUse::Read);
+                self.record_table_use(&table, TableUse::Read);
                 let mut entry = self.table_entry(&table, shown, name.name.at);
                 entry.hints = self.hints(&table, hints)?;
                 Ok(entry)
@@ -247,7 +247,7 @@ impl Lowering<'_> {
             Relation::Virtual(table) => {
                 let columns = table.columns.iter().map(|(name, ty)| OutputColumn {
                     name: name.clone(),
-                    ty: rules::of_column(ty, Collation::default_of(self.dialect)),
+                    ty: rules::column_type(ty, Collation::default_for(self.dialect)),
                 });
                 let columns = columns.collect();
                 Ok(entry(
@@ -270,7 +270,7 @@ impl Lowering<'_> {
     pub(super) fn table_entry(&self, table: &Arc<Table>, alias: Arc<str>, at: usize) -> RangeEntry {
         let columns = table.columns.iter().map(|column| OutputColumn {
             name: column.name.clone(),
-            ty: rules::of_column(&column.ty, column.collation),
+            ty: rules::column_type(&column.ty, column.collation),
         });
         let columns = columns.collect();
         entry(alias, RangeKind::Table(Arc::clone(table)), columns, at)
@@ -278,16 +278,16 @@ impl Lowering<'_> {
 
     /// Positions of the indexes that hints name.
     fn hints(&self, table: &Table, hints: &[Hint]) -> Result<Vec<IndexHint>, DbError> {
-        let mut lowered = Vec::new();
+        let mut bound = Vec::new();
         for hint in hints {
             let mut indexes = Vec::new();
-            if hint.all {
+            if hint.not_indexed {
                 indexes = (0..table.indexes.len()).collect();
             }
             for name in &hint.names {
                 let Some(index) = table.index(&name.name) else {
                     let shown = &name.name;
-                    return Err(errors::either(
+                    return Err(errors::for_dialect(
                         self.dialect,
                         1176,
                         "42000",
@@ -298,7 +298,7 @@ impl Lowering<'_> {
                 };
                 indexes.push(index);
             }
-            lowered.push(IndexHint {
+            bound.push(IndexHint {
                 kind: match hint.kind {
                     HintKind::Use => HintKind::Use,
                     HintKind::Force => HintKind::Force,
@@ -307,7 +307,7 @@ impl Lowering<'_> {
                 indexes,
             });
         }
-        Ok(lowered)
+        Ok(bound)
     }
 
     fn derived(
@@ -322,21 +322,21 @@ impl Lowering<'_> {
             true => Level::default(),
             false => std::mem::take(self.level()),
         };
-        let lowered = self.query(query);
+        let bound = self.query(query);
         if !lateral {
             *self.level() = hidden;
         }
-        let lowered = lowered?;
-        let columns = self.renamed(self.columns_of(&lowered), names, at)?;
+        let bound = bound?;
+        let columns = self.rename_columns(self.derived_columns(&bound), names, at)?;
         if lateral {
-            let kind = RangeKind::Subquery(Box::new(lowered));
+            let kind = RangeKind::Subquery(Box::new(bound));
             return Ok(entry(name, kind, columns, at));
         }
-        Ok(self.materialised(lowered, name, columns, at))
+        Ok(self.materialize(bound, name, columns, at))
     }
 
     /// An entry over a query that is computed once for each run of the query around it.
-    fn materialised(
+    fn materialize(
         &mut self,
         query: Query,
         name: Arc<str>,
@@ -361,7 +361,7 @@ impl Lowering<'_> {
         args: &[ast::Node],
         alias: Option<&Ident>,
     ) -> Result<RangeEntry, DbError> {
-        let Some(function) = TableFunction::named(&name.name) else {
+        let Some(function) = TableFunction::from_name(&name.name) else {
             let message = match self.catalog.relation(None, &name.name) {
                 Some(_) => format!("'{}' is not a function", name.name),
                 None => format!("no such table: {}", name.name),
@@ -373,9 +373,9 @@ impl Lowering<'_> {
             let message = format!("too many arguments on {}() - max 2", name.name);
             return Err(errors::sqlite(1, message).at(name.at));
         }
-        let mut lowered = Vec::new();
+        let mut bound = Vec::new();
         for arg in args {
-            lowered.push(self.expr(arg)?.expr);
+            bound.push(self.expr(arg)?.expr);
         }
         let ty = DeclaredType::Sqlite {
             name: "".into(),
@@ -383,13 +383,16 @@ impl Lowering<'_> {
         };
         let columns = function.columns().iter().map(|name| OutputColumn {
             name: (*name).into(),
-            ty: rules::of_column(&ty, Collation::Binary),
+            ty: rules::column_type(&ty, Collation::Binary),
         });
         let shown = alias.map_or_else(|| name.name.clone(), |a| a.name.clone());
         let kind = RangeKind::Function {
             function,
-            uses: lowered.iter().map(walk::entries).fold(0, |a, b| a | b),
-            args: lowered,
+            uses: bound
+                .iter()
+                .map(walk::referenced_entries)
+                .fold(0, |a, b| a | b),
+            args: bound,
         };
         Ok(entry(shown, kind, columns.collect(), name.at))
     }
@@ -407,11 +410,11 @@ impl Lowering<'_> {
         self.levels.push(Level::default());
         // Columns without a name are called like their text.
         let text = std::mem::replace(&mut self.text, Arc::clone(&parsed.text));
-        let lowered = self.query(tree);
+        let bound = self.query(tree);
         self.text = text;
         self.levels = hidden;
         self.ctes = ctes;
-        let lowered = lowered.map_err(|error| match &*error.code {
+        let bound = bound.map_err(|error| match &*error.code {
             "1146" | "1054" => {
                 let (database, name) = (self.catalog.database(), &view.name);
                 let message = format!(
@@ -422,16 +425,16 @@ impl Lowering<'_> {
             }
             _ => error,
         })?;
-        let mut columns = lowered.columns.clone();
+        let mut columns = bound.columns.clone();
         for (column, name) in columns.iter_mut().zip(&view.columns) {
             column.name = name.clone();
         }
-        Ok(self.materialised(lowered, alias, columns, at))
+        Ok(self.materialize(bound, alias, columns, at))
     }
 
     /// The columns of a query that stands in `FROM`: what is computed into a temporary table has the
     /// types of its columns.
-    pub(super) fn columns_of(&self, query: &Query) -> Vec<OutputColumn> {
+    pub(super) fn derived_columns(&self, query: &Query) -> Vec<OutputColumn> {
         let merged = match &query.body {
             Body::Select(select) => {
                 select.source.from.is_some()
@@ -445,14 +448,14 @@ impl Lowering<'_> {
         let mut columns = query.columns.clone();
         if !merged && !self.is_sqlite() {
             for column in &mut columns {
-                column.ty = rules::stored(&column.ty, self.dialect);
+                column.ty = rules::materialized_type(&column.ty, self.dialect);
             }
         }
         columns
     }
 
     /// Columns under the names of a column list.
-    pub(super) fn renamed(
+    pub(super) fn rename_columns(
         &self,
         mut columns: Vec<OutputColumn>,
         names: &[Ident],
@@ -462,7 +465,7 @@ impl Lowering<'_> {
             return Ok(columns);
         }
         if names.len() != columns.len() {
-            return Err(errors::either(
+            return Err(errors::for_dialect(
                 self.dialect,
                 match self.dialect {
                     Dialect::MariaDb => 4002,
@@ -488,7 +491,7 @@ impl Lowering<'_> {
     /// A condition as its conjuncts.
     pub(super) fn conjuncts(&mut self, node: &ast::Node) -> Result<Vec<Conjunct>, DbError> {
         let typed = self.expr(node)?;
-        if walk::draws(&typed.expr) {
+        if walk::calls_random(&typed.expr) {
             // How often it is drawn depends on the way to the rows.
             return errors::unsupported("a random value in WHERE or ON", node.at);
         }
@@ -520,8 +523,8 @@ fn entry(
 
 pub(super) fn conjunct(expr: Expr) -> Conjunct {
     Conjunct {
-        uses: walk::entries(&expr),
-        has_subselect: walk::reaches_out(&expr),
+        uses: walk::referenced_entries(&expr),
+        has_subquery: walk::has_subquery_or_outer_ref(&expr),
         expr,
     }
 }

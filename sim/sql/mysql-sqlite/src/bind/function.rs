@@ -2,9 +2,9 @@
 
 use rowlock_model::{DbError, Dialect, Value};
 
-use super::Lowering;
+use super::Binder;
 use super::call::julian_now;
-use super::rules::{self, Typed};
+use super::rules::{self, TypedExpr};
 use crate::errors;
 use crate::functions::Function;
 use crate::functions::json;
@@ -15,16 +15,16 @@ use crate::plan::query::{Kind, Ty};
 use crate::types::DeclaredType;
 
 /// A function, its least and most arguments, and the type of its value.
-type Found = (Function, usize, usize, Ty);
+type Signature = (Function, usize, usize, Ty);
 
 /// As many arguments as one likes.
-const MANY: usize = usize::MAX;
+const VARIADIC: usize = usize::MAX;
 
 /// Functions that MySQL has no more: they are in a component that is not installed by itself.
-const GONE: [&str; 3] = ["MD5", "SHA", "SHA1"];
+const REMOVED_FROM_MYSQL: [&str; 3] = ["MD5", "SHA", "SHA1"];
 
 /// Functions that exist and are not modelled.
-const REFUSED: [&str; 130] = [
+const UNSUPPORTED: [&str; 130] = [
     "STR_TO_DATE",
     "FORMAT",
     "LOG",
@@ -157,13 +157,13 @@ const REFUSED: [&str; 130] = [
     "YEARWEEK",
 ];
 
-impl Lowering<'_> {
+impl Binder<'_> {
     pub(super) fn pure_call(
         &mut self,
         name: &str,
-        args: Vec<Typed>,
+        args: Vec<TypedExpr>,
         call: &Call,
-    ) -> Result<Typed, DbError> {
+    ) -> Result<TypedExpr, DbError> {
         use Function as F;
         let at = call.name.at;
         match (name, self.is_sqlite()) {
@@ -171,33 +171,35 @@ impl Lowering<'_> {
             ("IF", false) | ("IIF", true) => return self.if_call(args, call),
             ("MOD", false) => return self.modulo(args, call),
             ("ISNULL", false) => {
-                let [arg] = <[Typed; 1]>::try_from(args).map_err(|_| self.wrong_count(call))?;
+                let [arg] =
+                    <[TypedExpr; 1]>::try_from(args).map_err(|_| self.wrong_arg_count(call))?;
                 let expr = Expr::IsNull {
                     expr: Box::new(arg.expr),
                     negated: false,
                 };
-                return Ok(self.truth(expr, at));
+                return Ok(self.predicate(expr, at));
             }
             ("LIKELY" | "UNLIKELY", true) => {
-                let [mut arg] = <[Typed; 1]>::try_from(args).map_err(|_| self.wrong_count(call))?;
+                let [mut arg] =
+                    <[TypedExpr; 1]>::try_from(args).map_err(|_| self.wrong_arg_count(call))?;
                 arg.ty.affinity = None;
                 return Ok(arg);
             }
-            ("SUBDATE" | "ADDDATE", false) => return Err(self.wrong_count(call)),
+            ("SUBDATE" | "ADDDATE", false) => return Err(self.wrong_arg_count(call)),
             _ => {}
         }
         let found = match self.is_sqlite() {
             true => self.sqlite_function(name),
             false => self.mysql_function(name, &args),
         };
-        let Some((function, least, most, ty)) = found else {
+        let Some((function, min_args, max_args, ty)) = found else {
             if let Some(value) = self.stored_function(args, call)? {
                 return Ok(value);
             }
             return Err(self.no_such_function(name, call));
         };
-        if args.len() < least || args.len() > most {
-            return Err(self.wrong_count(call));
+        if args.len() < min_args || args.len() > max_args {
+            return Err(self.wrong_arg_count(call));
         }
         if matches!(
             function,
@@ -210,7 +212,7 @@ impl Lowering<'_> {
         ) {
             return Ok(self.sqlite_time(function, args, at));
         }
-        let of_today = |arg: &Typed| matches!(arg.ty.kind, Kind::Time(_));
+        let is_time = |arg: &TypedExpr| matches!(arg.ty.kind, Kind::Time(_));
         let needs_day = matches!(
             function,
             F::Timestamp
@@ -231,22 +233,22 @@ impl Lowering<'_> {
         );
         let united = matches!(function, F::Greatest | F::Least | F::Coalesce)
             && matches!(ty.kind, Kind::Date | Kind::DateTime(_));
-        if (needs_day || united) && !self.is_sqlite() && args.iter().any(of_today) {
+        if (needs_day || united) && !self.is_sqlite() && args.iter().any(is_time) {
             return errors::unsupported("a time of day as a point in time", at);
         }
-        if json::takes_values(function) {
-            return self.json_of_values(function, args, ty, call);
+        if json::takes_type_mask(function) {
+            return self.json_call_with_mask(function, args, ty, call);
         }
         let mut args = args;
-        if function == F::FromUnixtime && self.clock_is_timestamp() {
-            args.push(self.plain(Expr::Const(Value::Int(1)), Kind::Int, at));
+        if function == F::FromUnixtime && self.now_is_timestamp() {
+            args.push(self.with_kind(Expr::Const(Value::Int(1)), Kind::Int, at));
         }
         let scaled = function == F::UnixTimestamp && matches!(ty.kind, Kind::Decimal(_));
         let args = match (function, self.is_sqlite()) {
             // Compared and given in one common type.
-            (F::Greatest | F::Least | F::Coalesce | F::Elt, false) => self.converted(args, &ty),
+            (F::Greatest | F::Least | F::Coalesce | F::Elt, false) => self.convert_all(args, &ty),
             (_, false) if matches!(ty.kind, Kind::Text) => {
-                args.into_iter().map(with_all_digits).collect()
+                args.into_iter().map(with_fractional_digits).collect()
             }
             _ => args.into_iter().map(|arg| arg.expr).collect(),
         };
@@ -271,13 +273,13 @@ impl Lowering<'_> {
 
     /// A function that takes values into a document: the first argument says what each of the others
     /// is.
-    fn json_of_values(
+    fn json_call_with_mask(
         &self,
         function: Function,
-        args: Vec<Typed>,
+        args: Vec<TypedExpr>,
         ty: Ty,
         call: &Call,
-    ) -> Result<Typed, DbError> {
+    ) -> Result<TypedExpr, DbError> {
         let pairs = match function {
             Function::JsonObject => args.len().is_multiple_of(2),
             Function::JsonArray => true,
@@ -294,12 +296,12 @@ impl Lowering<'_> {
                     let message = format!("{name}() needs an odd number of arguments");
                     errors::sqlite(1, message).at(call.name.at)
                 }
-                _ => self.wrong_count(call),
+                _ => self.wrong_arg_count(call),
             });
         }
         let mask: String = args
             .iter()
-            .map(|arg| what_for_json(&arg.expr, &arg.ty))
+            .map(|arg| json_arg_kind(&arg.expr, &arg.ty))
             .collect();
         let mut all = vec![Expr::Const(Value::text(mask))];
         all.extend(args.into_iter().map(|arg| arg.expr));
@@ -312,13 +314,13 @@ impl Lowering<'_> {
 
     fn no_such_function(&self, name: &str, call: &Call) -> DbError {
         let at = call.name.at;
-        let is_gone = self.dialect == Dialect::MySql && GONE.contains(&name);
-        if REFUSED.contains(&name) && !is_gone {
+        let is_removed = self.dialect == Dialect::MySql && REMOVED_FROM_MYSQL.contains(&name);
+        if UNSUPPORTED.contains(&name) && !is_removed {
             return DbError::unsupported(format!("the function {name}"), Some(at));
         }
         let shown = &call.name.name;
         let database = self.catalog.database();
-        errors::either(
+        errors::for_dialect(
             self.dialect,
             1305,
             "42000",
@@ -328,17 +330,17 @@ impl Lowering<'_> {
         .at(at)
     }
 
-    fn sqlite_function(&self, name: &str) -> Option<Found> {
+    fn sqlite_function(&self, name: &str) -> Option<Signature> {
         use Function as F;
-        let any = rules::plain(Kind::Any, self.dialect);
-        let (function, least, most) = match name {
+        let any = rules::default_type(Kind::Any, self.dialect);
+        let (function, min_args, max_args) = match name {
             "ABS" => (F::Abs, 1, 1),
             "ROUND" => (F::Round, 1, 2),
             "SIGN" => (F::Sign, 1, 1),
-            "COALESCE" => (F::Coalesce, 2, MANY),
+            "COALESCE" => (F::Coalesce, 2, VARIADIC),
             "IFNULL" => (F::Coalesce, 2, 2),
-            "MAX" => (F::Greatest, 2, MANY),
-            "MIN" => (F::Least, 2, MANY),
+            "MAX" => (F::Greatest, 2, VARIADIC),
+            "MIN" => (F::Least, 2, VARIADIC),
             "LENGTH" => (F::CharLength, 1, 1),
             "OCTET_LENGTH" => (F::ByteLength, 1, 1),
             "LOWER" => (F::Lower, 1, 1),
@@ -353,78 +355,72 @@ impl Lowering<'_> {
             "TYPEOF" => (F::TypeOf, 1, 1),
             "QUOTE" => (F::Quote, 1, 1),
             "UNICODE" => (F::Unicode, 1, 1),
-            "CONCAT" => (F::Concat, 1, MANY),
-            "CONCAT_WS" => (F::ConcatWs, 2, MANY),
-            "DATETIME" => (F::SqliteDateTime, 0, MANY),
-            "DATE" => (F::SqliteDate, 0, MANY),
-            "TIME" => (F::SqliteTime, 0, MANY),
-            "JULIANDAY" => (F::SqliteJulianDay, 0, MANY),
-            "UNIXEPOCH" => (F::SqliteUnixEpoch, 0, MANY),
-            "STRFTIME" => (F::SqliteStrftime, 1, MANY),
+            "CONCAT" => (F::Concat, 1, VARIADIC),
+            "CONCAT_WS" => (F::ConcatWs, 2, VARIADIC),
+            "DATETIME" => (F::SqliteDateTime, 0, VARIADIC),
+            "DATE" => (F::SqliteDate, 0, VARIADIC),
+            "TIME" => (F::SqliteTime, 0, VARIADIC),
+            "JULIANDAY" => (F::SqliteJulianDay, 0, VARIADIC),
+            "UNIXEPOCH" => (F::SqliteUnixEpoch, 0, VARIADIC),
+            "STRFTIME" => (F::SqliteStrftime, 1, VARIADIC),
             "JSON" => (F::Json, 1, 1),
-            "JSON_EXTRACT" => (F::JsonExtract, 2, MANY),
+            "JSON_EXTRACT" => (F::JsonExtract, 2, VARIADIC),
             "->" => (F::JsonArrow, 2, 2),
             "->>" => (F::JsonExtractText, 2, 2),
             "JSON_VALID" => (F::JsonValid, 1, 1),
-            "JSON_OBJECT" => (F::JsonObject, 0, MANY),
-            "JSON_ARRAY" => (F::JsonArray, 0, MANY),
-            "JSON_SET" => (F::JsonSet, 1, MANY),
-            "JSON_INSERT" => (F::JsonInsert, 1, MANY),
-            "JSON_REPLACE" => (F::JsonReplace, 1, MANY),
-            "JSON_REMOVE" => (F::JsonRemove, 1, MANY),
+            "JSON_OBJECT" => (F::JsonObject, 0, VARIADIC),
+            "JSON_ARRAY" => (F::JsonArray, 0, VARIADIC),
+            "JSON_SET" => (F::JsonSet, 1, VARIADIC),
+            "JSON_INSERT" => (F::JsonInsert, 1, VARIADIC),
+            "JSON_REPLACE" => (F::JsonReplace, 1, VARIADIC),
+            "JSON_REMOVE" => (F::JsonRemove, 1, VARIADIC),
             "JSON_ARRAY_LENGTH" => (F::JsonLength, 1, 2),
             "JSON_TYPE" => (F::JsonType, 1, 2),
             "JSON_QUOTE" => (F::JsonQuote, 1, 1),
             _ => return None,
         };
-        Some((function, least, most, any))
+        Some((function, min_args, max_args, any))
     }
 
-    fn mysql_function(&self, name: &str, args: &[Typed]) -> Option<Found> {
+    fn mysql_function(&self, name: &str, args: &[TypedExpr]) -> Option<Signature> {
         let types: Vec<Ty> = args.iter().map(|arg| arg.ty.clone()).collect();
         let literal = match args.first().map(|arg| &arg.expr) {
             Some(Expr::Const(Value::Text(text))) => Some(&**text),
             _ => None,
         };
-        mysql_number(name, &types, self.dialect)
-            .or_else(|| mysql_text(name, &types, args, self.dialect))
+        mysql_numeric_function(name, &types, self.dialect)
+            .or_else(|| mysql_string_function(name, &types, args, self.dialect))
             .or_else(|| {
-                mysql_time(
-                    name,
-                    &types,
-                    self.dialect,
-                    self.clock_is_timestamp(),
-                    literal,
-                )
+                mysql_time_function(name, &types, self.dialect, self.now_is_timestamp(), literal)
             })
-            .or_else(|| mysql_json(name, &types, self.dialect))
+            .or_else(|| mysql_json_function(name, &types, self.dialect))
     }
 
     /// Whether `NOW()` is described as a `TIMESTAMP` (MariaDB since 11.7).
-    pub(super) fn clock_is_timestamp(&self) -> bool {
-        self.catalog.clock_is_timestamp()
+    pub(super) fn now_is_timestamp(&self) -> bool {
+        self.catalog.now_is_timestamp()
     }
 
     /// Values of several types as ones of their common type.
-    pub(super) fn united(&self, values: Vec<Typed>) -> (Vec<Expr>, Ty) {
+    pub(super) fn unify_values(&self, values: Vec<TypedExpr>) -> (Vec<Expr>, Ty) {
         let mut ty = values
             .iter()
             .map(|value| value.ty.clone())
-            .reduce(|a, b| rules::unite(&a, &b, self.dialect))
-            .unwrap_or_else(|| rules::plain(Kind::Null, self.dialect));
+            .reduce(|a, b| rules::common_type(&a, &b, self.dialect))
+            .unwrap_or_else(|| rules::default_type(Kind::Null, self.dialect));
         ty.affinity = None;
         if self.is_sqlite() {
             ty.declared = None;
             return (values.into_iter().map(|value| value.expr).collect(), ty);
         }
-        (self.converted(values, &ty), ty)
+        (self.convert_all(values, &ty), ty)
     }
 
     /// Values as ones of `ty`.
-    fn converted(&self, values: Vec<Typed>, ty: &Ty) -> Vec<Expr> {
-        let convert = |value: Typed| match conversion(&value.ty, ty) {
+    fn convert_all(&self, values: Vec<TypedExpr>, ty: &Ty) -> Vec<Expr> {
+        let convert = |value: TypedExpr| match conversion(&value.ty, ty) {
             Some(declared) => Expr::Cast {
-                expr: Box::new(with_all_digits(value)),
+                expr: Box::new(with_fractional_digits(value)),
                 to: CastTarget::Declared(declared),
             },
             None => value.expr,
@@ -432,20 +428,23 @@ impl Lowering<'_> {
         values.into_iter().map(convert).collect()
     }
 
-    fn modulo(&mut self, args: Vec<Typed>, call: &Call) -> Result<Typed, DbError> {
-        let [left, right] = <[Typed; 2]>::try_from(args).map_err(|_| self.wrong_count(call))?;
-        let (numbers, ty) = rules::arithmetic(Binary::Modulo, &left.ty, &right.ty, 0, self.dialect);
+    fn modulo(&mut self, args: Vec<TypedExpr>, call: &Call) -> Result<TypedExpr, DbError> {
+        let [left, right] =
+            <[TypedExpr; 2]>::try_from(args).map_err(|_| self.wrong_arg_count(call))?;
+        let (arithmetic, ty) =
+            rules::arithmetic(Binary::Modulo, &left.ty, &right.ty, 0, self.dialect);
         let expr = Expr::Binary {
             op: Binary::Modulo,
-            numbers,
+            arithmetic,
             sides: Box::new((left.expr, right.expr)),
         };
         Ok(self.typed(expr, ty, call.name.at))
     }
 
-    fn null_if(&mut self, args: Vec<Typed>, call: &Call) -> Result<Typed, DbError> {
-        let [left, right] = <[Typed; 2]>::try_from(args).map_err(|_| self.wrong_count(call))?;
-        let equal = self.compared(Compare::Eq, left.clone(), right);
+    fn null_if(&mut self, args: Vec<TypedExpr>, call: &Call) -> Result<TypedExpr, DbError> {
+        let [left, right] =
+            <[TypedExpr; 2]>::try_from(args).map_err(|_| self.wrong_arg_count(call))?;
+        let equal = self.comparison_expr(Compare::Eq, left.clone(), right);
         let mut ty = left.ty;
         ty.affinity = None;
         if self.is_sqlite() {
@@ -458,10 +457,10 @@ impl Lowering<'_> {
         Ok(self.typed(expr, ty, call.name.at))
     }
 
-    fn if_call(&mut self, args: Vec<Typed>, call: &Call) -> Result<Typed, DbError> {
+    fn if_call(&mut self, args: Vec<TypedExpr>, call: &Call) -> Result<TypedExpr, DbError> {
         let [when, then, otherwise] =
-            <[Typed; 3]>::try_from(args).map_err(|_| self.wrong_count(call))?;
-        let (mut values, ty) = self.united(vec![then, otherwise]);
+            <[TypedExpr; 3]>::try_from(args).map_err(|_| self.wrong_arg_count(call))?;
+        let (mut values, ty) = self.unify_values(vec![then, otherwise]);
         let otherwise = values.pop().unwrap_or(Expr::Const(Value::Null));
         let then = values.pop().unwrap_or(Expr::Const(Value::Null));
         let expr = Expr::Case {
@@ -472,23 +471,23 @@ impl Lowering<'_> {
     }
 
     /// `datetime(x, modifiers..)`: without argument, and for `'now'`, the clock comes first.
-    fn sqlite_time(&self, function: Function, args: Vec<Typed>, at: usize) -> Typed {
+    fn sqlite_time(&self, function: Function, args: Vec<TypedExpr>, at: usize) -> TypedExpr {
         let mut args: Vec<Expr> = args.into_iter().map(|arg| arg.expr).collect();
-        let place = usize::from(function == Function::SqliteStrftime);
-        if args.len() == place {
+        let position = usize::from(function == Function::SqliteStrftime);
+        if args.len() == position {
             args.push(julian_now());
         }
-        if let Some(Expr::Const(Value::Text(text))) = args.get(place)
+        if let Some(Expr::Const(Value::Text(text))) = args.get(position)
             && text.eq_ignore_ascii_case("now")
         {
-            args[place] = julian_now();
+            args[position] = julian_now();
         }
-        self.plain(Expr::Call { function, args }, Kind::Any, at)
+        self.with_kind(Expr::Call { function, args }, Kind::Any, at)
     }
 }
 
 /// What a value is to a JSON function: a document (`j`), a truth value (`b`), another value (`v`).
-fn what_for_json(expr: &Expr, ty: &Ty) -> char {
+fn json_arg_kind(expr: &Expr, ty: &Ty) -> char {
     use Function as F;
     match expr {
         _ if ty.kind == Kind::Json => 'j',
@@ -530,7 +529,7 @@ fn what_for_json(expr: &Expr, ty: &Ty) -> char {
 }
 
 /// A time whose type has digits of the second, as the text that it becomes: with all of them.
-pub(super) fn with_all_digits(value: Typed) -> Expr {
+pub(super) fn with_fractional_digits(value: TypedExpr) -> Expr {
     match value.ty.kind {
         Kind::DateTime(fsp) | Kind::Time(fsp) if fsp > 0 => Expr::Call {
             function: Function::TimeText,
@@ -562,37 +561,37 @@ pub(super) fn conversion(from: &Ty, to: &Ty) -> Option<DeclaredType> {
     }
 }
 
-fn mysql_number(name: &str, args: &[Ty], dialect: Dialect) -> Option<Found> {
+fn mysql_numeric_function(name: &str, args: &[Ty], dialect: Dialect) -> Option<Signature> {
     use Function as F;
     let maria = dialect == Dialect::MariaDb;
-    let plain = |kind| rules::plain(kind, dialect);
+    let plain = |kind| rules::default_type(kind, dialect);
     let int = |chars| rules::int(chars, dialect);
     let first = args.first().cloned().unwrap_or_else(|| plain(Kind::Null));
     let big = || plain(Kind::Int);
     Some(match name {
-        "ABS" => (F::Abs, 1, 1, absolute(&first, dialect)),
-        "ROUND" => (F::Round, 1, 2, rounded(&first, args.get(1), dialect)),
-        "TRUNCATE" => (F::Truncate, 2, 2, rounded(&first, args.get(1), dialect)),
-        "FLOOR" => (F::Floor, 1, 1, whole(&first, dialect)),
-        "CEIL" | "CEILING" => (F::Ceil, 1, 1, whole(&first, dialect)),
+        "ABS" => (F::Abs, 1, 1, abs_type(&first, dialect)),
+        "ROUND" => (F::Round, 1, 2, round_type(&first, args.get(1), dialect)),
+        "TRUNCATE" => (F::Truncate, 2, 2, round_type(&first, args.get(1), dialect)),
+        "FLOOR" => (F::Floor, 1, 1, floor_type(&first, dialect)),
+        "CEIL" | "CEILING" => (F::Ceil, 1, 1, floor_type(&first, dialect)),
         "SIGN" => (F::Sign, 1, 1, int(2)),
         "POW" | "POWER" => (F::Power, 2, 2, plain(Kind::Double)),
         "SQRT" => (F::SquareRoot, 1, 1, plain(Kind::Double)),
         "EXP" => (F::Exponential, 1, 1, plain(Kind::Double)),
         "LN" => (F::Logarithm, 1, 1, plain(Kind::Double)),
         "BIT_COUNT" => (F::BitCount, 1, 1, int(2)),
-        "COALESCE" => (F::Coalesce, 1, MANY, united(args, dialect)),
-        "IFNULL" => (F::Coalesce, 2, 2, united(args, dialect)),
-        "NVL" if maria => (F::Coalesce, 2, 2, united(args, dialect)),
-        "GREATEST" => (F::Greatest, 2, MANY, extremes(args, dialect)),
-        "LEAST" => (F::Least, 2, MANY, extremes(args, dialect)),
+        "COALESCE" => (F::Coalesce, 1, VARIADIC, common_type(args, dialect)),
+        "IFNULL" => (F::Coalesce, 2, 2, common_type(args, dialect)),
+        "NVL" if maria => (F::Coalesce, 2, 2, common_type(args, dialect)),
+        "GREATEST" => (F::Greatest, 2, VARIADIC, extremum_type(args, dialect)),
+        "LEAST" => (F::Least, 2, VARIADIC, extremum_type(args, dialect)),
         "LENGTH" | "OCTET_LENGTH" => (F::ByteLength, 1, 1, int(10)),
         "CHAR_LENGTH" | "CHARACTER_LENGTH" => (F::CharLength, 1, 1, int(10)),
         "INSTR" => (F::Instr, 2, 2, int(11)),
         "LOCATE" => (F::Locate, 2, 3, int(11)),
         "ASCII" => (F::Ascii, 1, 1, int(3)),
         "STRCMP" => (F::StrCmp, 2, 2, int(2)),
-        "FIELD" => (F::Field, 2, MANY, int(3)),
+        "FIELD" => (F::Field, 2, VARIADIC, int(3)),
         "FIND_IN_SET" => (F::FindInSet, 2, 2, int(3)),
         "ANY_VALUE" if !maria => (
             F::Coalesce,
@@ -614,15 +613,20 @@ fn mysql_number(name: &str, args: &[Ty], dialect: Dialect) -> Option<Found> {
     })
 }
 
-fn mysql_text(name: &str, args: &[Ty], exprs: &[Typed], dialect: Dialect) -> Option<Found> {
+fn mysql_string_function(
+    name: &str,
+    args: &[Ty],
+    exprs: &[TypedExpr],
+    dialect: Dialect,
+) -> Option<Signature> {
     use Function as F;
     let chars = |i: usize| args.get(i).map_or(0, |ty| ty.width.chars);
     let all: u32 = args
         .iter()
         .fold(0, |sum, ty| sum.saturating_add(ty.width.chars));
-    let text = |chars: u32| text_like(args, chars, dialect);
+    let text = |chars: u32| string_result_type(args, chars, dialect);
     let bytes = |chars: u32| {
-        let mut ty = rules::plain(Kind::Bytes, dialect);
+        let mut ty = rules::default_type(Kind::Bytes, dialect);
         ty.width.chars = chars;
         ty
     };
@@ -631,12 +635,12 @@ fn mysql_text(name: &str, args: &[Ty], exprs: &[Typed], dialect: Dialect) -> Opt
         _ => None,
     };
     let first = |i: usize| constant(i).map_or(chars(0), |n| n.min(chars(0)));
-    let elt = || united(args.get(1..).unwrap_or_default(), dialect);
+    let elt = || common_type(args.get(1..).unwrap_or_default(), dialect);
     Some(match name {
-        "CONCAT" => (F::Concat, 1, MANY, text(all)),
+        "CONCAT" => (F::Concat, 1, VARIADIC, text(all)),
         "CONCAT_WS" => {
             let separators = chars(0).saturating_mul(args.len().saturating_sub(2) as u32);
-            (F::ConcatWs, 2, MANY, text(all - chars(0) + separators))
+            (F::ConcatWs, 2, VARIADIC, text(all - chars(0) + separators))
         }
         "LOWER" | "LCASE" => (F::Lower, 1, 1, text(chars(0))),
         "UPPER" | "UCASE" => (F::Upper, 1, 1, text(chars(0))),
@@ -696,7 +700,7 @@ fn mysql_text(name: &str, args: &[Ty], exprs: &[Typed], dialect: Dialect) -> Opt
             1,
             text(chars(0).saturating_mul(2).saturating_add(2)),
         ),
-        "ELT" => (F::Elt, 2, MANY, {
+        "ELT" => (F::Elt, 2, VARIADIC, {
             let mut ty = elt();
             if ty.kind != Kind::Bytes {
                 ty = rules::text(ty.width.chars, dialect);
@@ -726,15 +730,15 @@ fn mysql_text(name: &str, args: &[Ty], exprs: &[Typed], dialect: Dialect) -> Opt
     })
 }
 
-fn mysql_time(
+fn mysql_time_function(
     name: &str,
     args: &[Ty],
     dialect: Dialect,
     timestamps: bool,
     texts: Option<&str>,
-) -> Option<Found> {
+) -> Option<Signature> {
     use Function as F;
-    let plain = |kind| rules::plain(kind, dialect);
+    let plain = |kind| rules::default_type(kind, dialect);
     let int = |chars| rules::int(chars, dialect);
     let fsp = match args.first().map(|ty| ty.kind) {
         Some(Kind::DateTime(fsp) | Kind::Time(fsp)) => fsp,
@@ -755,7 +759,7 @@ fn mysql_time(
             let scale = match (args.first().map(|ty| ty.kind), texts) {
                 (Some(Kind::Decimal(scale)), _) => scale.min(6),
                 (Some(Kind::Text), Some(text)) => {
-                    temporal::parse_datetime(text).map_or(6, |_| temporal::digits_of_fraction(text))
+                    temporal::parse_datetime(text).map_or(6, |_| temporal::fraction_digits(text))
                 }
                 (Some(Kind::Text | Kind::Double | Kind::Bytes | Kind::Json), _) => 6,
                 _ => fsp,
@@ -820,13 +824,13 @@ fn temporal_scale(args: &[Ty]) -> u8 {
     }
 }
 
-fn mysql_json(name: &str, args: &[Ty], dialect: Dialect) -> Option<Found> {
+fn mysql_json_function(name: &str, args: &[Ty], dialect: Dialect) -> Option<Signature> {
     use Function as F;
     let maria = dialect == Dialect::MariaDb;
     let json = || match maria {
-        false => rules::plain(Kind::Json, dialect),
+        false => rules::default_type(Kind::Json, dialect),
         true if args.first().is_some_and(|ty| ty.kind == Kind::Null) => {
-            let mut ty = rules::plain(Kind::Bytes, dialect);
+            let mut ty = rules::default_type(Kind::Bytes, dialect);
             ty.width.chars = 0;
             ty
         }
@@ -837,11 +841,11 @@ fn mysql_json(name: &str, args: &[Ty], dialect: Dialect) -> Option<Found> {
                 .first()
                 .map_or(0, |ty| ty.width.chars.saturating_mul(2));
             let chars = args.iter().skip(1).fold(first, longer);
-            rules::text(at_most(chars, dialect), dialect)
+            rules::text(limit_to_packet_size(chars, dialect), dialect)
         }
     };
     let built = || match maria {
-        false => rules::plain(Kind::Json, dialect),
+        false => rules::default_type(Kind::Json, dialect),
         true => {
             let chars = args.iter().fold(2_u32, |sum, ty| {
                 sum.saturating_add(ty.width.chars).saturating_add(8)
@@ -851,17 +855,17 @@ fn mysql_json(name: &str, args: &[Ty], dialect: Dialect) -> Option<Found> {
     };
     let long = || rules::text(u32::MAX / 4 + 1, dialect);
     Some(match name {
-        "JSON_EXTRACT" => (F::JsonExtract, 2, MANY, json()),
+        "JSON_EXTRACT" => (F::JsonExtract, 2, VARIADIC, json()),
         "->" if !maria => (F::JsonExtract, 2, 2, json()),
         "->>" if !maria => (F::JsonExtractText, 2, 2, long()),
         "JSON_VALUE" => (F::JsonValue, 2, 2, long()),
         "JSON_UNQUOTE" => (F::JsonUnquote, 1, 1, if maria { json() } else { long() }),
-        "JSON_OBJECT" => (F::JsonObject, 0, MANY, built()),
-        "JSON_ARRAY" => (F::JsonArray, 0, MANY, built()),
-        "JSON_SET" => (F::JsonSet, 3, MANY, json()),
-        "JSON_INSERT" => (F::JsonInsert, 3, MANY, json()),
-        "JSON_REPLACE" => (F::JsonReplace, 3, MANY, json()),
-        "JSON_REMOVE" => (F::JsonRemove, 2, MANY, json()),
+        "JSON_OBJECT" => (F::JsonObject, 0, VARIADIC, built()),
+        "JSON_ARRAY" => (F::JsonArray, 0, VARIADIC, built()),
+        "JSON_SET" => (F::JsonSet, 3, VARIADIC, json()),
+        "JSON_INSERT" => (F::JsonInsert, 3, VARIADIC, json()),
+        "JSON_REPLACE" => (F::JsonReplace, 3, VARIADIC, json()),
+        "JSON_REMOVE" => (F::JsonRemove, 2, VARIADIC, json()),
         "JSON_TYPE" => (F::JsonType, 1, 1, rules::text(17, dialect)),
         "JSON_QUOTE" => (F::JsonQuote, 1, 1, long()),
         _ => return None,
@@ -869,7 +873,7 @@ fn mysql_json(name: &str, args: &[Ty], dialect: Dialect) -> Option<Found> {
 }
 
 /// MariaDB's functions on texts promise no more than it takes in a packet.
-fn at_most(chars: u32, dialect: Dialect) -> u32 {
+fn limit_to_packet_size(chars: u32, dialect: Dialect) -> u32 {
     match dialect {
         Dialect::MariaDb => chars.min(0x100_0000),
         _ => chars,
@@ -877,10 +881,10 @@ fn at_most(chars: u32, dialect: Dialect) -> u32 {
 }
 
 /// A text, or bytes if an argument is.
-fn text_like(args: &[Ty], chars: u32, dialect: Dialect) -> Ty {
+fn string_result_type(args: &[Ty], chars: u32, dialect: Dialect) -> Ty {
     let bytes = args.iter().any(|ty| ty.kind == Kind::Bytes);
-    let mut ty = rules::plain(if bytes { Kind::Bytes } else { Kind::Text }, dialect);
-    ty.width.chars = at_most(chars, dialect);
+    let mut ty = rules::default_type(if bytes { Kind::Bytes } else { Kind::Text }, dialect);
+    ty.width.chars = limit_to_packet_size(chars, dialect);
     if let Some(strongest) = args
         .iter()
         .filter(|ty| ty.kind == Kind::Text)
@@ -893,12 +897,12 @@ fn text_like(args: &[Ty], chars: u32, dialect: Dialect) -> Ty {
     ty
 }
 
-fn united(args: &[Ty], dialect: Dialect) -> Ty {
+fn common_type(args: &[Ty], dialect: Dialect) -> Ty {
     args.iter()
         .cloned()
-        .reduce(|a, b| rules::unite(&a, &b, dialect))
+        .reduce(|a, b| rules::common_type(&a, &b, dialect))
         .map_or_else(
-            || rules::plain(Kind::Null, dialect),
+            || rules::default_type(Kind::Null, dialect),
             |ty| Ty {
                 affinity: None,
                 ..ty
@@ -908,8 +912,8 @@ fn united(args: &[Ty], dialect: Dialect) -> Ty {
 
 /// The type of `GREATEST` and `LEAST`: MariaDB compares a number and a text as numbers, a time and a
 /// text as times.
-fn extremes(args: &[Ty], dialect: Dialect) -> Ty {
-    let ty = united(args, dialect);
+fn extremum_type(args: &[Ty], dialect: Dialect) -> Ty {
+    let ty = common_type(args, dialect);
     if dialect != Dialect::MariaDb || ty.kind != Kind::Text {
         return ty;
     }
@@ -921,47 +925,47 @@ fn extremes(args: &[Ty], dialect: Dialect) -> Ty {
     };
     let temporal = |ty: &&Ty| matches!(ty.kind, Kind::Date | Kind::DateTime(_) | Kind::Time(_));
     if args.iter().any(numeric) && !args.iter().any(|ty| temporal(&ty)) {
-        return rules::plain(Kind::Double, dialect);
+        return rules::default_type(Kind::Double, dialect);
     }
     let times: Vec<Ty> = args.iter().filter(temporal).cloned().collect();
     match times.is_empty() {
         true => ty,
-        false => united(&times, dialect),
+        false => common_type(&times, dialect),
     }
 }
 
 /// The type of `ABS(x)`.
-fn absolute(of: &Ty, dialect: Dialect) -> Ty {
-    match of.kind {
+fn abs_type(arg: &Ty, dialect: Dialect) -> Ty {
+    match arg.kind {
         Kind::Int | Kind::Unsigned => rules::integer(
-            of.kind == Kind::Unsigned,
-            of.width.digits,
-            of.width.chars.max(2),
+            arg.kind == Kind::Unsigned,
+            arg.width.digits,
+            arg.width.chars.max(2),
             dialect,
         ),
-        Kind::Decimal(scale) => rules::decimal(of.width.digits, scale, dialect),
+        Kind::Decimal(scale) => rules::decimal(arg.width.digits, scale, dialect),
         Kind::Null | Kind::Text | Kind::Bytes | Kind::Json | Kind::Any | Kind::Double => {
-            rules::plain(Kind::Double, dialect)
+            rules::default_type(Kind::Double, dialect)
         }
-        Kind::Date | Kind::Time(_) | Kind::DateTime(_) => time_number(of, dialect),
+        Kind::Date | Kind::Time(_) | Kind::DateTime(_) => temporal_numeric_type(arg, dialect),
     }
 }
 
 /// The number that a time is.
-fn time_number(of: &Ty, dialect: Dialect) -> Ty {
-    match of.kind {
+fn temporal_numeric_type(arg: &Ty, dialect: Dialect) -> Ty {
+    match arg.kind {
         Kind::Time(fsp) | Kind::DateTime(fsp) if fsp > 0 => {
-            rules::decimal(of.width.digits, fsp, dialect)
+            rules::decimal(arg.width.digits, fsp, dialect)
         }
-        _ => rules::integer(false, of.width.digits, of.width.digits + 1, dialect),
+        _ => rules::integer(false, arg.width.digits, arg.width.digits + 1, dialect),
     }
 }
 
 /// The type of `ROUND(x, n)` and `TRUNCATE(x, n)`.
-fn rounded(of: &Ty, digits: Option<&Ty>, dialect: Dialect) -> Ty {
-    match of.kind {
+fn round_type(arg: &Ty, digits: Option<&Ty>, dialect: Dialect) -> Ty {
+    match arg.kind {
         Kind::Int | Kind::Unsigned => {
-            let mut ty = of.clone();
+            let mut ty = arg.clone();
             ty.declared = None;
             if dialect == Dialect::MySql {
                 ty.width.bytes = 8;
@@ -974,34 +978,34 @@ fn rounded(of: &Ty, digits: Option<&Ty>, dialect: Dialect) -> Ty {
                 None => 0,
             };
             rules::decimal(
-                rules::whole_digits(of) + 1 + u32::from(scale),
+                rules::integer_digits(arg) + 1 + u32::from(scale),
                 scale,
                 dialect,
             )
         }
-        Kind::Date | Kind::Time(_) | Kind::DateTime(_) => time_number(of, dialect),
-        _ => rules::plain(Kind::Double, dialect),
+        Kind::Date | Kind::Time(_) | Kind::DateTime(_) => temporal_numeric_type(arg, dialect),
+        _ => rules::default_type(Kind::Double, dialect),
     }
 }
 
 /// The type of `FLOOR(x)` and `CEIL(x)`.
-fn whole(of: &Ty, dialect: Dialect) -> Ty {
-    match of.kind {
+fn floor_type(arg: &Ty, dialect: Dialect) -> Ty {
+    match arg.kind {
         Kind::Int | Kind::Unsigned | Kind::Decimal(_) if dialect == Dialect::MySql => {
-            match of.kind {
-                Kind::Unsigned => rules::plain(Kind::Unsigned, dialect),
-                _ => rules::plain(Kind::Int, dialect),
+            match arg.kind {
+                Kind::Unsigned => rules::default_type(Kind::Unsigned, dialect),
+                _ => rules::default_type(Kind::Int, dialect),
             }
         }
         Kind::Int | Kind::Unsigned => Ty {
             declared: None,
-            ..of.clone()
+            ..arg.clone()
         },
         Kind::Decimal(_) => {
-            let digits = rules::whole_digits(of) + 1;
+            let digits = rules::integer_digits(arg) + 1;
             rules::integer(false, digits, digits + 1, dialect)
         }
-        Kind::Date | Kind::Time(_) | Kind::DateTime(_) => time_number(of, dialect),
-        _ => rules::plain(Kind::Double, dialect),
+        Kind::Date | Kind::Time(_) | Kind::DateTime(_) => temporal_numeric_type(arg, dialect),
+        _ => rules::default_type(Kind::Double, dialect),
     }
 }

@@ -2,33 +2,39 @@
 
 use rowlock_model::{DbError, Dialect};
 
-use super::Lowering;
+use super::Binder;
 use crate::errors;
-use crate::plan::expr::{Aggregate, AggregateKind, Comparison, Expr, Numbers};
+use crate::plan::expr::{Aggregate, AggregateKind, Arithmetic, Comparison, Expr};
 use crate::plan::query::{RangeKind, Representative, Source};
 use crate::plan::walk;
 
 /// What is rewritten from rows to groups.
-pub(super) struct Regroup<'a> {
+pub(super) struct GroupContext<'a> {
     pub(super) keys: Vec<(Expr, Comparison)>,
     pub(super) aggregates: Vec<Aggregate>,
     pub(super) source: &'a Source,
-    pub(super) explicit: bool,
+    pub(super) has_group_by: bool,
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// Rewrites one expression of a grouped query. Columns that are no keys become values of the
     /// row that stands for the group, where the product allows that.
-    pub(super) fn regroup(
+    pub(super) fn rewrite_for_groups(
         &self,
         expr: &mut Expr,
-        regroup: &mut Regroup<'_>,
+        regroup: &mut GroupContext<'_>,
         place: usize,
         at: usize,
     ) -> Result<(), DbError> {
         let count = regroup.keys.len() as u32;
         let shifted: Vec<Vec<Expr>> = (0..4)
-            .map(|depth| regroup.keys.iter().map(|(k, _)| shift(k, depth)).collect())
+            .map(|depth| {
+                regroup
+                    .keys
+                    .iter()
+                    .map(|(k, _)| shift_levels(k, depth))
+                    .collect()
+            })
             .collect();
         let mut bare: Vec<Expr> = Vec::new();
         walk::expr(expr, 0, &mut |inner, depth| {
@@ -58,7 +64,7 @@ impl Lowering<'_> {
                         args: vec![column.clone()],
                         distinct: false,
                         by: Comparison::Exact,
-                        numbers: Numbers::Int,
+                        arithmetic: Arithmetic::Int,
                         order: Vec::new(),
                         filter: None,
                     };
@@ -79,17 +85,17 @@ impl Lowering<'_> {
         });
         if self.dialect == Dialect::MySql {
             for column in &bare {
-                self.check_determined(column, regroup, place, at)?;
+                self.check_functional_dependency(column, regroup, place, at)?;
             }
         }
         Ok(())
     }
 
     /// `ONLY_FULL_GROUP_BY`: a column beside aggregates must be determined by the keys.
-    fn check_determined(
+    fn check_functional_dependency(
         &self,
         column: &Expr,
-        regroup: &Regroup<'_>,
+        regroup: &GroupContext<'_>,
         place: usize,
         at: usize,
     ) -> Result<(), DbError> {
@@ -117,7 +123,7 @@ impl Lowering<'_> {
         let name = &range.columns[*c as usize].name;
         let database = self.catalog.database();
         let full = format!("{database}.{}.{name}", range.alias);
-        let error = match regroup.explicit {
+        let error = match regroup.has_group_by {
             true => errors::mysql(
                 1055,
                 "42000",
@@ -145,13 +151,13 @@ impl Lowering<'_> {
         &self,
         select: &crate::parse::ast::Select,
         (is_sorted, has_windows): (bool, bool),
-        regroup: &Regroup<'_>,
+        regroup: &GroupContext<'_>,
     ) -> Result<(), DbError> {
         for aggregate in &regroup.aggregates {
             if aggregate.kind != AggregateKind::Grouping {
                 continue;
             }
-            if !regroup.explicit {
+            if !regroup.has_group_by {
                 let message = "Invalid use of group function";
                 return Err(errors::mysql(1111, "HY000", message).at(select.at));
             }
@@ -192,14 +198,14 @@ impl Lowering<'_> {
         let extreme = |a: &Aggregate| matches!(a.kind, AggregateKind::Min | AggregateKind::Max);
         let mut extremes = aggregates.iter().enumerate().filter(|(_, a)| extreme(a));
         match (extremes.next(), extremes.next()) {
-            (Some((i, _)), None) => Representative::Extreme(i),
+            (Some((i, _)), None) => Representative::MinMax(i),
             _ => Representative::Last,
         }
     }
 }
 
 /// An expression as it reads from `depth` levels further in.
-fn shift(expr: &Expr, depth: u32) -> Expr {
+fn shift_levels(expr: &Expr, depth: u32) -> Expr {
     let mut expr = expr.clone();
     walk::expr(&mut expr, 0, &mut |inner, inside| {
         if let Expr::Column { level, .. } | Expr::Rowid { level, .. } = inner

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect};
 
-use super::expr::literal_for;
+use super::expr::coerce_hex_literal;
 use super::names::Level;
-use super::write::Target;
-use super::{Clause, Lowered, Lowering};
+use super::write::TargetColumn;
+use super::{Binder, BoundStatement, Clause};
 use crate::catalog::{KeyPart, Table};
 use crate::errors;
 use crate::parse::ast::{self, Ident, Node, NodeKind};
@@ -15,22 +15,22 @@ use crate::plan::expr::Expr;
 use crate::plan::query::OutputColumn;
 use crate::plan::{Insert, InsertSource, PlanKind, TableUse, Upsert, UpsertTarget};
 
-impl Lowering<'_> {
-    pub(super) fn insert(&mut self, insert: &ast::Insert) -> Result<Lowered, DbError> {
+impl Binder<'_> {
+    pub(super) fn insert(&mut self, insert: &ast::Insert) -> Result<BoundStatement, DbError> {
         self.in_write = true;
         self.withs.push(Vec::new());
-        let lowered = self.in_level(Level::default(), |l| {
-            l.with(&insert.with, insert.recursive)?;
+        let bound = self.in_level(Level::default(), |l| {
+            l.with_clause(&insert.with, insert.recursive)?;
             l.insert_in_level(insert)
         });
         let with = self.withs.pop().unwrap_or_default();
-        let (mut lowered, columns) = lowered?;
-        lowered.with = with;
+        let (mut bound, columns) = bound?;
+        bound.with = with;
         let tag = match insert.is_replace {
             true => "REPLACE",
             false => "INSERT",
         };
-        Ok((PlanKind::Insert(Box::new(lowered)), columns, tag))
+        Ok((PlanKind::Insert(Box::new(bound)), columns, tag))
     }
 
     fn insert_in_level(
@@ -38,7 +38,7 @@ impl Lowering<'_> {
         insert: &ast::Insert,
     ) -> Result<(Insert, Vec<OutputColumn>), DbError> {
         let table = self.table(&insert.table)?;
-        self.touch(&table, TableUse::Write);
+        self.record_table_use(&table, TableUse::Write);
         let (columns, rowid, width) = self.insert_columns(&table, insert)?;
         let alias = insert
             .alias
@@ -49,8 +49,8 @@ impl Lowering<'_> {
         let source = self.insert_source(insert, &table, width, &own);
         let read = std::mem::replace(&mut self.tables, touched);
         let reads_target = read.iter().any(|(used, _)| used.id == table.id);
-        for (table, what) in &read {
-            self.touch(table, *what);
+        for (table, usage) in &read {
+            self.record_table_use(table, *usage);
         }
         let mut source = source?;
         if let InsertSource::Values(rows) = &mut source
@@ -58,7 +58,7 @@ impl Lowering<'_> {
         {
             for row in rows {
                 for (value, column) in row.iter_mut().zip(&columns) {
-                    literal_for(&table.columns[*column].ty, value);
+                    coerce_hex_literal(&table.columns[*column].ty, value);
                 }
             }
         }
@@ -83,7 +83,7 @@ impl Lowering<'_> {
         self.level().range.truncate(1);
         let (returning, output) =
             self.returning(insert.returning.as_deref(), insert.table.name.at)?;
-        let lowered = Insert {
+        let bound = Insert {
             with: Vec::new(),
             table,
             columns,
@@ -94,7 +94,7 @@ impl Lowering<'_> {
             upserts,
             returning,
         };
-        Ok((lowered, output))
+        Ok((bound, output))
     }
 
     /// The columns that are given, the place of the rowid among them, and how many values a row has.
@@ -115,9 +115,9 @@ impl Lowering<'_> {
         }
         let mut columns = Vec::new();
         let mut rowid = None;
-        for (place, name) in names.iter().enumerate() {
-            match self.target(table, name) {
-                Some(Target::Column(column)) if columns.contains(&column) => {
+        for (position, name) in names.iter().enumerate() {
+            match self.target_column(table, name) {
+                Some(TargetColumn::Column(column)) if columns.contains(&column) => {
                     let shown = &name.name;
                     if !self.is_sqlite() {
                         let message = format!("Column '{shown}' specified twice");
@@ -125,20 +125,20 @@ impl Lowering<'_> {
                     }
                     return errors::unsupported("a column given twice", name.at);
                 }
-                Some(Target::Column(column))
+                Some(TargetColumn::Column(column))
                     if table.columns[column].generated.is_some() && self.is_sqlite() =>
                 {
                     let message = format!("cannot INSERT into generated column \"{}\"", name.name);
                     return Err(errors::sqlite(1, message).at(name.at));
                 }
-                Some(Target::Column(column)) => columns.push(column),
-                Some(Target::Rowid) => rowid = Some(place),
+                Some(TargetColumn::Column(column)) => columns.push(column),
+                Some(TargetColumn::Rowid) => rowid = Some(position),
                 None if self.is_sqlite() => {
                     let message = format!("table {} has no column named {}", table.name, name.name);
                     return Err(errors::sqlite(1, message).at(name.at));
                 }
                 None => {
-                    self.fields = "INSERT INTO";
+                    self.field_list_name = "INSERT INTO";
                     return Err(self.no_such_column(&name.name, name.at));
                 }
             }
@@ -165,18 +165,18 @@ impl Lowering<'_> {
                 InsertSource::Values(vec![row?.into_iter().map(|value| value.expr).collect()])
             }
             ast::InsertSource::Values(rows) => {
-                let mut lowered = Vec::new();
+                let mut bound = Vec::new();
                 for (i, row) in rows.iter().enumerate() {
                     if row.is_empty() && !self.is_sqlite() && insert.columns.is_empty() {
-                        lowered.push(vec![Expr::Default; width]);
+                        bound.push(vec![Expr::Default; width]);
                         continue;
                     }
                     self.check_width(row.len(), width, i, insert, table)?;
                     let values: Result<Vec<_>, _> =
                         row.iter().map(|value| self.expr(value)).collect();
-                    lowered.push(values?.into_iter().map(|value| value.expr).collect());
+                    bound.push(values?.into_iter().map(|value| value.expr).collect());
                 }
-                InsertSource::Values(lowered)
+                InsertSource::Values(bound)
             }
             ast::InsertSource::Query(query) => {
                 self.level().range.clear();
@@ -188,7 +188,7 @@ impl Lowering<'_> {
         self.level().range.clear();
         if let (Dialect::MySql, InsertSource::Values(rows)) = (self.dialect, &source) {
             for value in rows.iter().flatten() {
-                self.refuse_target(value, &[table.id], &insert.table.name)?;
+                self.reject_target_subquery(value, &[table.id], &insert.table.name)?;
             }
         }
         Ok(source)
@@ -212,7 +212,7 @@ impl Lowering<'_> {
             ),
             false => format!("{got} values for {wanted} columns"),
         };
-        Err(errors::either(
+        Err(errors::for_dialect(
             self.dialect,
             1136,
             "21S01",

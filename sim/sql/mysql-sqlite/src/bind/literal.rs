@@ -5,27 +5,27 @@ use std::str::FromStr;
 use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
 
-use super::Lowering;
-use super::rules::{self, Typed};
+use super::Binder;
+use super::rules::{self, TypedExpr};
 use crate::errors;
 use crate::parse::ast;
 use crate::plan::expr::Expr;
 use crate::plan::query::Kind;
 
-impl Lowering<'_> {
-    pub(super) fn integer(&self, text: &str, at: usize) -> Result<Typed, DbError> {
+impl Binder<'_> {
+    pub(super) fn integer(&self, text: &str, at: usize) -> Result<TypedExpr, DbError> {
         if let Ok(i) = text.parse() {
             let value = Value::Int(i);
             let ty = match self.is_sqlite() {
-                true => rules::plain(Kind::Int, self.dialect),
+                true => rules::default_type(Kind::Int, self.dialect),
                 false => rules::literal(&value, self.dialect),
             };
             return Ok(self.typed(Expr::Const(value), ty, at));
         }
         if !self.is_sqlite() && text.parse::<u64>().is_ok() {
             let decimal = self.decimal(text, at)?;
-            let ty = rules::plain(Kind::Unsigned, self.dialect);
-            return Ok(Typed { ty, ..decimal });
+            let ty = rules::default_type(Kind::Unsigned, self.dialect);
+            return Ok(TypedExpr { ty, ..decimal });
         }
         match self.is_sqlite() {
             true => self.float(text, at),
@@ -33,7 +33,7 @@ impl Lowering<'_> {
         }
     }
 
-    pub(super) fn decimal(&self, text: &str, at: usize) -> Result<Typed, DbError> {
+    pub(super) fn decimal(&self, text: &str, at: usize) -> Result<TypedExpr, DbError> {
         if self.is_sqlite() {
             return self.float(text, at);
         }
@@ -50,35 +50,40 @@ impl Lowering<'_> {
         }
     }
 
-    pub(super) fn float(&self, text: &str, at: usize) -> Result<Typed, DbError> {
+    pub(super) fn float(&self, text: &str, at: usize) -> Result<TypedExpr, DbError> {
         match text.parse() {
-            Ok(x) => Ok(self.plain(Expr::Const(Value::Float(x)), Kind::Double, at)),
+            Ok(x) => Ok(self.with_kind(Expr::Const(Value::Float(x)), Kind::Double, at)),
             Err(_) => errors::unsupported("a number of this size", at),
         }
     }
 
-    pub(super) fn temporal(&self, word: &str, text: &str, at: usize) -> Result<Typed, DbError> {
+    pub(super) fn temporal(&self, word: &str, text: &str, at: usize) -> Result<TypedExpr, DbError> {
         use crate::functions::temporal;
         let (value, kind) = match word {
             "DATE" => (temporal::parse_date(text).map(Value::Date), Kind::Date),
             "TIME" => (temporal::parse_time(text).map(Value::Time), Kind::Time(6)),
             _ => (
                 temporal::parse_datetime(text).map(Value::Timestamp),
-                Kind::DateTime(temporal::digits_of_fraction(text)),
+                Kind::DateTime(temporal::fraction_digits(text)),
             ),
         };
         match value {
-            Some(value) => Ok(self.plain(Expr::Const(value), kind, at)),
+            Some(value) => Ok(self.with_kind(Expr::Const(value), kind, at)),
             None => Err(
                 errors::mysql(1525, "HY000", format!("Incorrect {word} value: '{text}'")).at(at),
             ),
         }
     }
 
-    pub(super) fn user_variable(&self, name: &str, assign: Option<Typed>, at: usize) -> Typed {
+    pub(super) fn user_variable(
+        &self,
+        name: &str,
+        assign: Option<TypedExpr>,
+        at: usize,
+    ) -> TypedExpr {
         let ty = match &assign {
-            Some(value) => rules::assigned(&value.ty, self.dialect),
-            None => rules::plain(Kind::Any, self.dialect),
+            Some(value) => rules::assignment_type(&value.ty, self.dialect),
+            None => rules::default_type(Kind::Any, self.dialect),
         };
         let expr = Expr::UserVariable {
             name: name.into(),
@@ -88,8 +93,12 @@ impl Lowering<'_> {
     }
 
     /// `VALUES(c)` in `ON DUPLICATE KEY UPDATE`: the column of entry 1.
-    pub(super) fn values_of(&mut self, column: &ast::Ident, at: usize) -> Result<Typed, DbError> {
-        self.deprecated(
+    pub(super) fn values_of(
+        &mut self,
+        column: &ast::Ident,
+        at: usize,
+    ) -> Result<TypedExpr, DbError> {
+        self.warn_deprecated(
             1287,
             "'VALUES function' is deprecated and will be removed in a future release. Please use an \
              alias (INSERT INTO ... VALUES (...) AS alias) and replace VALUES(col) in the ON \
@@ -104,7 +113,7 @@ impl Lowering<'_> {
             Some((position, entry.columns[position].ty.clone()))
         });
         match found {
-            Some((position, ty)) => Ok(Typed {
+            Some((position, ty)) => Ok(TypedExpr {
                 expr: Expr::Column {
                     level: 0,
                     entry: 1,

@@ -35,7 +35,7 @@ use crate::plan::expr::Expr;
 use crate::plan::program::{Program, Scope};
 use crate::plan::query::{Cte, CteId, Kind, OutputColumn, SubPlan, SubPlanId};
 use crate::plan::{Plan, PlanKind, TableUse};
-pub use conditions::{at_entry, entries_of, may_be_absent};
+pub use conditions::{join_entries, nullable_entries, rebase_to_entry};
 use names::Level;
 
 /// Resolves the names of a statement that is no control statement. The values of its parameters
@@ -43,67 +43,67 @@ use names::Level;
 ///
 /// # Errors
 /// What the server says of a wrong statement; `unsupported` for what is not modelled.
-pub fn lower(parsed: &Parsed, catalog: &dyn Catalog, params: &[Value]) -> Result<Plan, DbError> {
-    let mut lowering = Lowering::new(parsed, catalog, params);
-    let (kind, columns, tag) = lowering.statement(&parsed.tree)?;
-    Ok(lowering.finish(kind, columns, tag))
+pub fn bind(parsed: &Parsed, catalog: &dyn Catalog, params: &[Value]) -> Result<Plan, DbError> {
+    let mut binder = Binder::new(parsed, catalog, params);
+    let (kind, columns, tag) = binder.statement(&parsed.tree)?;
+    Ok(binder.finish(kind, columns, tag))
 }
 
 /// The tables that a wrong statement has named before it turns out wrong. MySQL and MariaDB lock tables before they
 /// look at their columns.
-pub fn tables_met(
+pub fn referenced_tables(
     parsed: &Parsed,
     catalog: &dyn Catalog,
     params: &[Value],
 ) -> Vec<(Arc<Table>, TableUse)> {
-    let mut lowering = Lowering::new(parsed, catalog, params);
-    let _ = lowering.statement(&parsed.tree);
+    let mut binder = Binder::new(parsed, catalog, params);
+    let _ = binder.statement(&parsed.tree);
     if let (ast::Statement::Update(_) | ast::Statement::Delete(_), Some((_, target))) =
-        (&parsed.tree, lowering.tables.first_mut())
+        (&parsed.tree, binder.tables.first_mut())
     {
         *target = TableUse::Write;
     }
-    lowering.tables
+    binder.tables
 }
 
 /// As [`lower`], for a statement of a trigger of `table`: the columns of `NEW` and `OLD` are parameters.
 ///
 /// # Errors
 /// As [`lower`].
-pub fn lower_in_trigger(
+pub fn bind_in_trigger(
     parsed: &Parsed,
     catalog: &dyn Catalog,
     table: &Arc<Table>,
 ) -> Result<Plan, DbError> {
-    let mut lowering = Lowering::new(parsed, catalog, &[]);
-    lowering.trigger = Some(Arc::clone(table));
-    let (kind, columns, tag) = lowering.statement(&parsed.tree)?;
-    Ok(lowering.finish(kind, columns, tag))
+    let mut binder = Binder::new(parsed, catalog, &[]);
+    binder.trigger = Some(Arc::clone(table));
+    let (kind, columns, tag) = binder.statement(&parsed.tree)?;
+    Ok(binder.finish(kind, columns, tag))
 }
 
 /// Resolves the names of an expression of a control statement (`SET @x = ..`, `DO ..`).
 ///
 /// # Errors
 /// As [`lower`].
-pub fn lower_scalar(
+pub fn bind_scalar(
     node: &ast::Node,
     parsed: &Parsed,
     catalog: &dyn Catalog,
     params: &[Value],
-) -> Result<Scalar, DbError> {
-    let mut lowering = Lowering::new(parsed, catalog, params);
-    lowering.levels.push(Level::default());
-    let typed = lowering.expr(node)?;
-    Ok(Scalar {
+) -> Result<BoundScalar, DbError> {
+    let mut binder = Binder::new(parsed, catalog, params);
+    binder.levels.push(Level::default());
+    let typed = binder.expr(node)?;
+    Ok(BoundScalar {
         expr: typed.expr,
-        tables: lowering.tables,
-        functions: lowering.functions,
+        tables: binder.tables,
+        functions: binder.functions,
     })
 }
 
 /// An expression that stands alone.
 #[derive(Debug)]
-pub struct Scalar {
+pub struct BoundScalar {
     /// It.
     pub expr: Expr,
     /// The tables that its sub-selects use.
@@ -113,7 +113,7 @@ pub struct Scalar {
 }
 
 /// What lowering a statement gives: the plan, its columns and tag.
-type Lowered = (PlanKind, Vec<OutputColumn>, &'static str);
+type BoundStatement = (PlanKind, Vec<OutputColumn>, &'static str);
 
 /// A common table expression that is visible.
 #[derive(Clone, Debug)]
@@ -151,7 +151,7 @@ impl Clause {
 }
 
 /// The state of lowering one statement.
-struct Lowering<'c> {
+struct Binder<'c> {
     catalog: &'c dyn Catalog,
     dialect: Dialect,
     text: Arc<str>,
@@ -171,7 +171,7 @@ struct Lowering<'c> {
     cte_count: u32,
     clause: Clause,
     /// What MariaDB calls the list of fields at hand.
-    fields: &'static str,
+    field_list_name: &'static str,
     /// Inside a statement that changes data.
     in_write: bool,
     /// Inside `EXISTS`: nobody sees the columns of `*`.
@@ -185,20 +185,20 @@ struct Lowering<'c> {
     /// See [`Plan::functions`].
     functions: Vec<Arc<Program>>,
     /// See [`Plan::early`]; with the number of levels around each.
-    early: Vec<(usize, SubPlan)>,
+    const_subqueries: Vec<(usize, SubPlan)>,
     /// The table of the trigger that the statement belongs to (SQLite).
     trigger: Option<Arc<Table>>,
 }
 
-impl<'c> Lowering<'c> {
-    fn new(parsed: &'c Parsed, catalog: &'c dyn Catalog, params: &[Value]) -> Lowering<'c> {
-        Lowering {
+impl<'c> Binder<'c> {
+    fn new(parsed: &'c Parsed, catalog: &'c dyn Catalog, params: &[Value]) -> Binder<'c> {
+        Binder {
             catalog,
             dialect: parsed.dialect,
             text: Arc::clone(&parsed.text),
             offset: parsed.offset,
             end: parsed.end,
-            params: params.iter().map(kind_of_param).collect(),
+            params: params.iter().map(param_kind).collect(),
             param_count: parsed.params,
             levels: Vec::new(),
             ctes: Vec::new(),
@@ -208,14 +208,14 @@ impl<'c> Lowering<'c> {
             subplans: 0,
             cte_count: 0,
             clause: Clause::Fields,
-            fields: "SELECT",
+            field_list_name: "SELECT",
             in_write: false,
             in_exists: false,
             views: Vec::new(),
             warnings: Vec::new(),
             scope: parsed.scope.clone(),
             functions: Vec::new(),
-            early: Vec::new(),
+            const_subqueries: Vec::new(),
             trigger: None,
         }
     }
@@ -224,7 +224,7 @@ impl<'c> Lowering<'c> {
         self.dialect == Dialect::Sqlite
     }
 
-    fn statement(&mut self, tree: &ast::Statement) -> Result<Lowered, DbError> {
+    fn statement(&mut self, tree: &ast::Statement) -> Result<BoundStatement, DbError> {
         use ast::Statement as S;
         match tree {
             S::Query(query) => {
@@ -242,7 +242,7 @@ impl<'c> Lowering<'c> {
 
     fn finish(mut self, kind: PlanKind, columns: Vec<OutputColumn>, tag: &'static str) -> Plan {
         Plan {
-            early: self.early_in_order(),
+            const_subqueries: self.take_const_subqueries(),
             kind,
             params: self.param_count,
             views: self.views,
@@ -258,7 +258,7 @@ impl<'c> Lowering<'c> {
     /// A clause as messages call it.
     fn clause_name(&self, clause: Clause) -> &'static str {
         match (self.dialect, clause) {
-            (Dialect::MariaDb, Clause::Fields) => self.fields,
+            (Dialect::MariaDb, Clause::Fields) => self.field_list_name,
             (Dialect::MariaDb, Clause::Where) => "WHERE",
             (Dialect::MariaDb, Clause::On) => "ON",
             (Dialect::MariaDb, Clause::Group) => "GROUP BY",
@@ -280,17 +280,17 @@ impl<'c> Lowering<'c> {
     }
 
     /// MySQL warns of something that a later version will not have.
-    pub(super) fn deprecated(&mut self, code: u16, message: &str) {
+    pub(super) fn warn_deprecated(&mut self, code: u16, message: &str) {
         if self.dialect == Dialect::MySql {
             self.warnings.push((code, message.to_owned()));
         }
     }
 
     /// Notes that the statement touches a table.
-    fn touch(&mut self, table: &Arc<Table>, what: TableUse) {
+    fn record_table_use(&mut self, table: &Arc<Table>, usage: TableUse) {
         match self.tables.iter_mut().find(|(t, _)| t.id == table.id) {
-            Some((_, held)) => *held = (*held).max(what),
-            None => self.tables.push((table.clone(), what)),
+            Some((_, held)) => *held = (*held).max(usage),
+            None => self.tables.push((table.clone(), usage)),
         }
     }
 
@@ -302,9 +302,9 @@ impl<'c> Lowering<'c> {
     ) -> Result<T, DbError> {
         self.levels.push(level);
         let clause = std::mem::take(&mut self.clause);
-        let fields = std::mem::replace(&mut self.fields, "SELECT");
+        let fields = std::mem::replace(&mut self.field_list_name, "SELECT");
         let result = body(self);
-        (self.clause, self.fields) = (clause, fields);
+        (self.clause, self.field_list_name) = (clause, fields);
         self.levels.pop();
         result
     }
@@ -330,7 +330,7 @@ impl<'c> Lowering<'c> {
     }
 }
 
-fn kind_of_param(value: &Value) -> Kind {
+fn param_kind(value: &Value) -> Kind {
     match value {
         Value::Null => Kind::Null,
         Value::Bool(_) | Value::Int(_) => Kind::Int,

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
 
-use super::Lowering;
-use super::rules::{self, Typed};
+use super::Binder;
+use super::rules::{self, TypedExpr};
 use crate::catalog::{Relation, Table};
 use crate::errors;
 use crate::parse::ast::{Ident, Over, TableName};
@@ -15,10 +15,10 @@ use crate::plan::trigger::{Side, parameter};
 use crate::types::{Affinity, DeclaredType};
 
 /// Whether a table of the server has a column that is not modelled.
-fn has_unknown(kind: &RangeKind, column: &str) -> bool {
+fn is_unsupported_column(kind: &RangeKind, column: &str) -> bool {
     match kind {
         RangeKind::Virtual(table) => {
-            let mut unknown = table.unknown.iter();
+            let mut unknown = table.unsupported_columns.iter();
             unknown.any(|name| name.eq_ignore_ascii_case(column))
         }
         _ => false,
@@ -34,7 +34,7 @@ pub(super) struct Level {
     /// unqualified names and `*`.
     pub(super) merged: Vec<(usize, usize)>,
     /// Aliases of the select list, with their expressions.
-    pub(super) aliases: Vec<(Arc<str>, Typed)>,
+    pub(super) aliases: Vec<(Arc<str>, TypedExpr)>,
     /// Whether names are looked up among aliases, and whether before columns.
     pub(super) alias_first: Option<bool>,
     /// Aggregates met so far.
@@ -42,7 +42,7 @@ pub(super) struct Level {
     /// `WINDOW name AS (..)`.
     pub(super) named_windows: Vec<(Ident, Over)>,
     /// Window functions may stand here: it is a `SELECT`.
-    pub(super) takes_windows: bool,
+    pub(super) allows_windows: bool,
     /// Windows met so far.
     pub(super) windows: Vec<Window>,
     /// Inside the arguments of an aggregate, or where none may stand.
@@ -53,7 +53,7 @@ pub(super) struct Level {
     pub(super) only_qualified: Vec<usize>,
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// The relation called so, or the server's error.
     pub(super) fn relation(&mut self, name: &TableName) -> Result<Relation, DbError> {
         let schema = name.schema.as_ref().map(|s| &*s.name);
@@ -86,7 +86,7 @@ impl Lowering<'_> {
             Some(schema) => format!("no such table: {}.{shown}", schema.name),
             None => format!("no such table: {shown}"),
         };
-        errors::either(
+        errors::for_dialect(
             self.dialect,
             1146,
             "42S02",
@@ -106,7 +106,7 @@ impl Lowering<'_> {
     }
 
     pub(super) fn no_such_column(&self, shown: &str, at: usize) -> DbError {
-        errors::either(
+        errors::for_dialect(
             self.dialect,
             1054,
             "42S22",
@@ -120,93 +120,105 @@ impl Lowering<'_> {
     }
 
     /// A column reference of one to three parts.
-    pub(super) fn name(&mut self, parts: &[Ident], at: usize) -> Result<Typed, DbError> {
+    pub(super) fn column_ref(&mut self, parts: &[Ident], at: usize) -> Result<TypedExpr, DbError> {
         let Some((column, qualifier)) = parts.split_last() else {
             return errors::unsupported("an empty name", at);
         };
         // A database in front says nothing more: there is one.
         let qualifier = qualifier.last();
-        if let Some(typed) = self.local(qualifier, column, at)? {
+        if let Some(typed) = self.local_variable(qualifier, column, at)? {
             return Ok(typed);
         }
-        if let Some(typed) = self.find(qualifier, column, at)? {
+        if let Some(typed) = self.find_column(qualifier, column, at)? {
             return Ok(typed);
         }
-        if let Some(typed) = self.of_trigger(qualifier, column, at) {
+        if let Some(typed) = self.trigger_column(qualifier, column, at) {
             return Ok(typed);
         }
         if self.is_sqlite() && qualifier.is_none() && column.double_quoted {
             let value = Value::Text(column.name.clone());
-            return Ok(Typed::new(Expr::Const(value), Kind::Text, self.dialect, at));
+            return Ok(TypedExpr::new(
+                Expr::Const(value),
+                Kind::Text,
+                self.dialect,
+                at,
+            ));
         }
         let shown: Vec<&str> = parts.iter().map(|part| &*part.name).collect();
         Err(self.no_such_column(&shown.join("."), at))
     }
 
     /// A column of the row that fired a trigger.
-    fn of_trigger(&self, qualifier: Option<&Ident>, column: &Ident, at: usize) -> Option<Typed> {
+    fn trigger_column(
+        &self,
+        qualifier: Option<&Ident>,
+        column: &Ident,
+        at: usize,
+    ) -> Option<TypedExpr> {
         let table = self.trigger.as_ref()?;
-        let side = Side::named(&qualifier?.name)?;
-        let place = table.column(&column.name);
+        let side = Side::from_name(&qualifier?.name)?;
+        let position = table.column(&column.name);
         let is = |name: &str| column.name.eq_ignore_ascii_case(name);
-        let ty = match place {
-            Some(place) => {
-                let column = &table.columns[place];
-                rules::of_column(&column.ty, column.collation)
+        let ty = match position {
+            Some(position) => {
+                let column = &table.columns[position];
+                rules::column_type(&column.ty, column.collation)
             }
             None if is("rowid") || is("oid") || is("_rowid_") => {
-                rules::plain(Kind::Any, self.dialect)
+                rules::default_type(Kind::Any, self.dialect)
             }
             None => return None,
         };
-        Some(Typed {
-            expr: Expr::Param(parameter(table, side, place)),
+        Some(TypedExpr {
+            expr: Expr::Param(parameter(table, side, position)),
             ty,
             at,
         })
     }
 
-    fn find(
+    fn find_column(
         &mut self,
         qualifier: Option<&Ident>,
         column: &Ident,
         at: usize,
-    ) -> Result<Option<Typed>, DbError> {
-        for (outwards, level) in self.levels.iter().rev().enumerate() {
+    ) -> Result<Option<TypedExpr>, DbError> {
+        for (levels_up, level) in self.levels.iter().rev().enumerate() {
             let alias = || {
                 let mut aliases = level.aliases.iter();
                 let found = aliases.find(|(name, _)| name.eq_ignore_ascii_case(&column.name));
                 found.map(|(_, typed)| typed.clone())
             };
-            let by_alias = outwards == 0 && qualifier.is_none();
+            let by_alias = levels_up == 0 && qualifier.is_none();
             if by_alias
                 && level.alias_first == Some(true)
                 && let Some(typed) = alias()
             {
-                return Ok(Some(Typed { at, ..typed }));
+                return Ok(Some(TypedExpr { at, ..typed }));
             }
-            if let Some(typed) = self.find_in(level, outwards as u32, qualifier, column, at)? {
+            if let Some(typed) =
+                self.find_column_in_level(level, levels_up as u32, qualifier, column, at)?
+            {
                 return Ok(Some(typed));
             }
             if by_alias
                 && level.alias_first == Some(false)
                 && let Some(typed) = alias()
             {
-                return Ok(Some(Typed { at, ..typed }));
+                return Ok(Some(TypedExpr { at, ..typed }));
             }
         }
         Ok(None)
     }
 
-    fn find_in(
+    fn find_column_in_level(
         &self,
         level: &Level,
-        outwards: u32,
+        levels_up: u32,
         qualifier: Option<&Ident>,
         column: &Ident,
         at: usize,
-    ) -> Result<Option<Typed>, DbError> {
-        let mut found: Option<Typed> = None;
+    ) -> Result<Option<TypedExpr>, DbError> {
+        let mut found: Option<TypedExpr> = None;
         for (i, entry) in level.range.iter().enumerate() {
             match qualifier {
                 // Aliases of tables depend on case on MySQL; one spelling in two cases is rare and
@@ -221,16 +233,16 @@ impl Lowering<'_> {
                 .position(|c| c.name.eq_ignore_ascii_case(&column.name));
             let typed = match position {
                 Some(c) if qualifier.is_none() && level.merged.contains(&(i, c)) => continue,
-                Some(c) => Typed {
+                Some(c) => TypedExpr {
                     expr: Expr::Column {
-                        level: outwards,
+                        level: levels_up,
                         entry: i as u32,
                         column: c as u32,
                     },
                     ty: entry.columns[c].ty.clone(),
                     at,
                 },
-                None if has_unknown(&entry.kind, &column.name) => {
+                None if is_unsupported_column(&entry.kind, &column.name) => {
                     let what = format!("the column {} of this table of the server", column.name);
                     return errors::unsupported(what, at);
                 }
@@ -238,7 +250,7 @@ impl Lowering<'_> {
             };
             if found.is_some() {
                 let shown = &column.name;
-                return Err(errors::either(
+                return Err(errors::for_dialect(
                     self.dialect,
                     1052,
                     "23000",
@@ -255,18 +267,18 @@ impl Lowering<'_> {
         if found.is_some() || !self.is_sqlite() {
             return Ok(found);
         }
-        Ok(self.find_rowid(level, outwards, qualifier, column, at))
+        Ok(self.find_rowid(level, levels_up, qualifier, column, at))
     }
 
     /// `rowid`, `oid`, `_rowid_` of a rowid table, if no column is called so.
     fn find_rowid(
         &self,
         level: &Level,
-        outwards: u32,
+        levels_up: u32,
         qualifier: Option<&Ident>,
         column: &Ident,
         at: usize,
-    ) -> Option<Typed> {
+    ) -> Option<TypedExpr> {
         let is = |name: &str| column.name.eq_ignore_ascii_case(name);
         if !is("rowid") && !is("oid") && !is("_rowid_") {
             return None;
@@ -283,12 +295,12 @@ impl Lowering<'_> {
             name: "INTEGER".into(),
             affinity: Affinity::Integer,
         };
-        Some(Typed {
+        Some(TypedExpr {
             expr: Expr::Rowid {
-                level: outwards,
+                level: levels_up,
                 entry: entry as u32,
             },
-            ty: rules::of_column(&declared, crate::types::Collation::Binary),
+            ty: rules::column_type(&declared, crate::types::Collation::Binary),
             at,
         })
     }

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use rowlock_model::DbError;
 
-use super::Lowering;
-use super::rules::{self, Typed};
+use super::Binder;
+use super::rules::{self, TypedExpr};
 use crate::catalog::{Column, Relation, Table};
 use crate::errors;
 use crate::parse::ast::{Call, Ident};
 use crate::parse::trigger_row;
 use crate::plan::Ddl;
 use crate::plan::expr::Expr;
-use crate::plan::program::{Code, Instruction, On, Program, ProgramKind};
+use crate::plan::program::{Code, Instruction, Program, ProgramKind, TriggerClause};
 use crate::types::Collation;
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// `CREATE PROCEDURE` and the like: types are resolved, the names in statements are when they run.
     pub(super) fn create_program(
         &mut self,
@@ -23,7 +23,7 @@ impl Lowering<'_> {
         if_not_exists: bool,
     ) -> Result<(Ddl, &'static str), DbError> {
         let name = &code.name.name;
-        let collation = Collation::default_of(self.dialect);
+        let collation = Collation::default_for(self.dialect);
         let mut variables = Vec::new();
         for def in &code.variables {
             variables.push(self.column(def, collation)?);
@@ -38,7 +38,7 @@ impl Lowering<'_> {
             let message = format!("No RETURN found in FUNCTION {database}.{}", name.name);
             return Err(errors::mysql(1320, "42000", message).at(name.at));
         }
-        let table = match &code.on {
+        let table = match &code.trigger {
             Some(on) => Some(self.trigger_table(on)?),
             None => None,
         };
@@ -62,7 +62,7 @@ impl Lowering<'_> {
     }
 
     /// The table of a trigger, which has the columns that the trigger mentions.
-    fn trigger_table(&mut self, on: &On) -> Result<Arc<Table>, DbError> {
+    fn trigger_table(&mut self, on: &TriggerClause) -> Result<Arc<Table>, DbError> {
         let table = match self.relation(&on.table)? {
             Relation::Table(table) if !table.temporary => table,
             _ => {
@@ -96,12 +96,12 @@ impl Lowering<'_> {
 
     /// A variable of the program, or a column of the old or new row of its trigger. Variables come before
     /// columns (MySQL manual, "Local Variable Scope and Resolution").
-    pub(super) fn local(
+    pub(super) fn local_variable(
         &mut self,
         qualifier: Option<&Ident>,
         name: &Ident,
         at: usize,
-    ) -> Result<Option<Typed>, DbError> {
+    ) -> Result<Option<TypedExpr>, DbError> {
         let (Some(scope), Some(locals)) = (&self.scope, self.catalog.locals()) else {
             return Ok(None);
         };
@@ -128,10 +128,10 @@ impl Lowering<'_> {
         Ok(Some(self.variable(parameter, column, at)))
     }
 
-    fn variable(&self, parameter: usize, column: &Column, at: usize) -> Typed {
-        Typed {
+    fn variable(&self, parameter: usize, column: &Column, at: usize) -> TypedExpr {
+        TypedExpr {
             expr: Expr::Param(parameter),
-            ty: rules::of_column(&column.ty, column.collation),
+            ty: rules::column_type(&column.ty, column.collation),
             at,
         }
     }
@@ -139,18 +139,18 @@ impl Lowering<'_> {
     /// A call of a stored function, if there is one of this name.
     pub(super) fn stored_function(
         &mut self,
-        args: Vec<Typed>,
+        args: Vec<TypedExpr>,
         call: &Call,
-    ) -> Result<Option<Typed>, DbError> {
+    ) -> Result<Option<TypedExpr>, DbError> {
         let name = &call.name.name;
         let Some(program) = self.catalog.function(name) else {
             return Ok(None);
         };
-        if args.len() != program.parameters() {
+        if args.len() != program.parameter_count() {
             let message = format!(
                 "Incorrect number of arguments for FUNCTION {}.{name}; expected {}, got {}",
                 self.catalog.database(),
-                program.parameters(),
+                program.parameter_count(),
                 args.len()
             );
             return Err(errors::mysql(1318, "42000", message).at(call.name.at));
@@ -163,7 +163,7 @@ impl Lowering<'_> {
             deterministic: program.is_deterministic(),
             args: args.into_iter().map(|arg| arg.expr).collect(),
         };
-        let mut ty = rules::of_column(&returns.ty, returns.collation);
+        let mut ty = rules::column_type(&returns.ty, returns.collation);
         ty.coercibility = 4;
         if !self.functions.iter().any(|f| f.name == program.name) {
             self.functions.push(Arc::clone(&program));

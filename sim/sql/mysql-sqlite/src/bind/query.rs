@@ -9,32 +9,32 @@ use super::conditions;
 use super::eliminate;
 use super::names::Level;
 use super::rules::{self};
-use super::{Clause, Lowering, VisibleCte};
+use super::{Binder, Clause, VisibleCte};
 use crate::errors;
 use crate::parse::ast::{self, Node, NodeKind};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Body, Cte, CteBody, OutputColumn, Query, SortBy, SortKey};
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// A query; opens a level.
     pub(super) fn query(&mut self, query: &ast::Query) -> Result<Query, DbError> {
         let ctes = self.ctes.len();
         self.withs.push(Vec::new());
-        let lowered = self.in_level(Level::default(), |l| l.query_in_level(query));
+        let bound = self.in_level(Level::default(), |l| l.query_in_level(query));
         self.ctes.truncate(ctes);
         let with = self.withs.pop().unwrap_or_default();
-        let mut lowered = lowered?;
-        lowered.with = with;
+        let mut bound = bound?;
+        bound.with = with;
         if self.dialect == Dialect::MariaDb {
-            eliminate::of_query(&mut lowered);
+            eliminate::eliminate_in_query(&mut bound);
         }
-        conditions::used_columns(&mut lowered);
-        Ok(lowered)
+        conditions::record_used_columns(&mut bound);
+        Ok(bound)
     }
 
     fn query_in_level(&mut self, query: &ast::Query) -> Result<Query, DbError> {
-        self.with(&query.with, query.recursive)?;
-        let mut lowered = match &query.body {
+        self.with_clause(&query.with, query.recursive)?;
+        let mut bound = match &query.body {
             ast::Body::Select(select) => self.select(select, query)?,
             ast::Body::Values(rows) => self.values(rows, query)?,
             ast::Body::Set {
@@ -43,33 +43,34 @@ impl Lowering<'_> {
                 left,
                 right,
             } => {
-                let left = self.arm(left, &[], query.at)?;
+                let left = self.set_operand(left, &[], query.at)?;
                 // A locking clause belongs to the query in front of it.
                 let locks = match **right {
                     ast::Body::Select(_) => &query.locks[..],
                     _ => &[],
                 };
-                let right = self.arm(right, locks, query.at)?;
+                let right = self.set_operand(right, locks, query.at)?;
                 self.set_operation(*op, *all, left, right, query)?
             }
             ast::Body::Query(inner) => {
                 let arm = self.query(inner)?;
-                self.around(arm, query)?
+                self.wrap_parenthesized(arm, query)?
             }
         };
         let in_limit = |l: &mut Self, node: &Option<Node>| match node {
             Some(node) => l.limit(node).map(Some),
             None => Ok(None),
         };
-        lowered.counts_all = query.counts_all;
-        lowered.limit = in_limit(self, &query.limit)?;
-        lowered.offset = in_limit(self, &query.offset)?;
-        let of_last = matches!(&query.body, ast::Body::Set { right, .. }
+        bound.calc_found_rows = query.calc_found_rows;
+        bound.limit = in_limit(self, &query.limit)?;
+        bound.offset = in_limit(self, &query.offset)?;
+        let locks_last_operand = matches!(&query.body, ast::Body::Set { right, .. }
             if matches!(**right, ast::Body::Select(_)));
-        if !query.locks.is_empty() && !matches!(lowered.body, Body::Select(_)) && !of_last {
+        if !query.locks.is_empty() && !matches!(bound.body, Body::Select(_)) && !locks_last_operand
+        {
             return errors::unsupported("a locking clause on this query", query.locks[0].at);
         }
-        Ok(lowered)
+        Ok(bound)
     }
 
     /// `LIMIT`: a number, a parameter or a variable on MySQL, any expression on SQLite.
@@ -89,10 +90,14 @@ impl Lowering<'_> {
     }
 
     /// The common table expressions in front of a statement.
-    pub(super) fn with(&mut self, list: &[ast::Cte], recursive: bool) -> Result<(), DbError> {
+    pub(super) fn with_clause(
+        &mut self,
+        list: &[ast::Cte],
+        recursive: bool,
+    ) -> Result<(), DbError> {
         for cte in list {
             let id = self.next_cte();
-            let reads_itself = recursive && mentions(&cte.query, &cte.name.name);
+            let reads_itself = recursive && references_table(&cte.query, &cte.name.name);
             let (body, columns) = match &cte.query.body {
                 ast::Body::Set {
                     op: crate::plan::query::SetOp::Union,
@@ -106,18 +111,19 @@ impl Lowering<'_> {
                             cte.query.at,
                         );
                     }
-                    let first = self.arm(left, &[], cte.query.at)?;
-                    let columns = self.renamed(first.columns.clone(), &cte.columns, cte.name.at)?;
+                    let first = self.set_operand(left, &[], cte.query.at)?;
+                    let columns =
+                        self.rename_columns(first.columns.clone(), &cte.columns, cte.name.at)?;
                     self.ctes.push(VisibleCte {
                         name: cte.name.name.clone(),
                         id,
                         columns: columns.clone(),
                     });
-                    let next = self.arm(right, &[], cte.query.at)?;
+                    let next = self.set_operand(right, &[], cte.query.at)?;
                     self.ctes.pop();
                     let by = columns
                         .iter()
-                        .map(|c| rules::own_comparison(&c.ty, self.dialect))
+                        .map(|c| rules::same_type_comparison(&c.ty, self.dialect))
                         .collect();
                     let body = CteBody::Recursive {
                         first: Box::new(first),
@@ -129,8 +135,8 @@ impl Lowering<'_> {
                 }
                 _ => {
                     let query = self.query(&cte.query)?;
-                    let columns = self.columns_of(&query);
-                    let columns = self.renamed(columns, &cte.columns, cte.name.at)?;
+                    let columns = self.derived_columns(&query);
+                    let columns = self.rename_columns(columns, &cte.columns, cte.name.at)?;
                     (CteBody::Query(Box::new(query)), columns)
                 }
             };
@@ -152,10 +158,10 @@ impl Lowering<'_> {
     }
 
     /// An arm of a set operation, as a query of its own.
-    fn arm(
+    fn set_operand(
         &mut self,
         body: &ast::Body,
-        locks: &[ast::Locking],
+        locks: &[ast::LockingClause],
         at: usize,
     ) -> Result<Query, DbError> {
         if let ast::Body::Query(query) = body {
@@ -163,7 +169,7 @@ impl Lowering<'_> {
         }
         self.query(&ast::Query {
             into: Vec::new(),
-            counts_all: false,
+            calc_found_rows: false,
             with: Vec::new(),
             recursive: false,
             body: body.clone(),
@@ -191,7 +197,7 @@ impl Lowering<'_> {
                 crate::plan::query::SetOp::Intersect => "INTERSECT",
                 crate::plan::query::SetOp::Except => "EXCEPT",
             };
-            return Err(errors::either(
+            return Err(errors::for_dialect(
                 self.dialect,
                 1222,
                 "21000",
@@ -211,13 +217,13 @@ impl Lowering<'_> {
                 name: l.name.clone(),
                 ty: match self.is_sqlite() {
                     true => l.ty.clone(),
-                    false => rules::unite(&l.ty, &r.ty, self.dialect),
+                    false => rules::common_type(&l.ty, &r.ty, self.dialect),
                 },
             })
             .collect();
         let by = columns
             .iter()
-            .map(|c| rules::own_comparison(&c.ty, self.dialect))
+            .map(|c| rules::same_type_comparison(&c.ty, self.dialect))
             .collect();
         let body = Body::Set {
             op,
@@ -231,14 +237,14 @@ impl Lowering<'_> {
     }
 
     /// An order or limit around a query in parentheses.
-    fn around(&mut self, inner: Query, query: &ast::Query) -> Result<Query, DbError> {
+    fn wrap_parenthesized(&mut self, inner: Query, query: &ast::Query) -> Result<Query, DbError> {
         let columns = inner.columns.clone();
         let by = columns
             .iter()
-            .map(|c| rules::own_comparison(&c.ty, self.dialect))
+            .map(|c| rules::same_type_comparison(&c.ty, self.dialect))
             .collect();
         // UNION ALL with nothing.
-        let nothing = Query {
+        let empty = Query {
             limit: Some(Expr::Const(Value::Int(0))),
             ..plain_query(
                 Body::Values(vec![vec![Expr::Const(Value::Null); columns.len()]]),
@@ -252,7 +258,7 @@ impl Lowering<'_> {
             all: true,
             by,
             left: Box::new(inner),
-            right: Box::new(nothing),
+            right: Box::new(empty),
         };
         Ok(plain_query(body, columns, sort))
     }
@@ -288,7 +294,7 @@ impl Lowering<'_> {
                     );
                 }
             };
-            let by = rules::own_comparison(&columns[position].ty, self.dialect);
+            let by = rules::same_type_comparison(&columns[position].ty, self.dialect);
             sort.push(sort_key(SortBy::Target(position), by, key));
         }
         Ok(sort)
@@ -300,33 +306,33 @@ impl Lowering<'_> {
         text: &str,
         count: usize,
         key: &ast::Order,
-        place: usize,
+        key_index: usize,
     ) -> Result<usize, DbError> {
         let number: usize = text.parse().unwrap_or(0);
         if (1..=count).contains(&number) {
             return Ok(number - 1);
         }
-        let suffix = match place + 1 {
+        let suffix = match key_index + 1 {
             1 => "st",
             2 => "nd",
             3 => "rd",
             _ => "th",
         };
-        Err(errors::either(
+        Err(errors::for_dialect(
             self.dialect,
             1054,
             "42S22",
             format!("Unknown column '{text}' in 'order clause'"),
             format!(
                 "{}{suffix} ORDER BY term out of range - should be between 1 and {count}",
-                place + 1
+                key_index + 1
             ),
         )
         .at(key.expr.at))
     }
 
     fn values(&mut self, rows: &[Vec<Node>], query: &ast::Query) -> Result<Query, DbError> {
-        let mut lowered = Vec::new();
+        let mut bound = Vec::new();
         let mut columns: Vec<OutputColumn> = Vec::new();
         for (i, row) in rows.iter().enumerate() {
             let mut values = Vec::new();
@@ -342,7 +348,7 @@ impl Lowering<'_> {
                 values.push(typed.expr);
             }
             if values.len() != columns.len() {
-                return Err(errors::either(
+                return Err(errors::for_dialect(
                     self.dialect,
                     1136,
                     "21S01",
@@ -351,10 +357,10 @@ impl Lowering<'_> {
                 )
                 .at(query.at));
             }
-            lowered.push(values);
+            bound.push(values);
         }
         let sort = self.sort_by_columns(&query.order, &columns)?;
-        Ok(plain_query(Body::Values(lowered), columns, sort))
+        Ok(plain_query(Body::Values(bound), columns, sort))
     }
 }
 
@@ -366,18 +372,18 @@ pub(super) fn plain_query(body: Body, columns: Vec<OutputColumn>, sort: Vec<Sort
         sort,
         limit: None,
         offset: None,
-        counts_all: false,
+        calc_found_rows: false,
     }
 }
 
 /// Whether a query reads a table called `name`.
-fn mentions(query: &ast::Query, name: &str) -> bool {
+fn references_table(query: &ast::Query, name: &str) -> bool {
     fn in_ref(item: &ast::TableRef, name: &str) -> bool {
         match item {
             ast::TableRef::Table { name: table, .. } => {
                 table.schema.is_none() && table.name.name.eq_ignore_ascii_case(name)
             }
-            ast::TableRef::Derived { query, .. } => mentions(query, name),
+            ast::TableRef::Derived { query, .. } => references_table(query, name),
             ast::TableRef::Join { left, right, .. } => in_ref(left, name) || in_ref(right, name),
             ast::TableRef::Function { .. } => false,
         }
@@ -387,7 +393,7 @@ fn mentions(query: &ast::Query, name: &str) -> bool {
             ast::Body::Select(select) => select.from.iter().any(|item| in_ref(item, name)),
             ast::Body::Values(_) => false,
             ast::Body::Set { left, right, .. } => in_body(left, name) || in_body(right, name),
-            ast::Body::Query(query) => mentions(query, name),
+            ast::Body::Query(query) => references_table(query, name),
         }
     }
     in_body(&query.body, name)

@@ -2,49 +2,49 @@
 
 use rowlock_model::{Dialect, Value};
 
-use crate::plan::expr::{Binary, Comparison, Expr, IntervalUnit, Numbers};
+use crate::plan::expr::{Arithmetic, Binary, Comparison, Expr, IntervalUnit};
 use crate::plan::query::{Kind, Ty, Width};
 use crate::types::{Affinity, Collation, DeclaredType};
 
 /// An expression with what is known of it.
 #[derive(Clone, Debug)]
-pub(crate) struct Typed {
+pub(crate) struct TypedExpr {
     pub(crate) expr: Expr,
     pub(crate) ty: Ty,
     /// Byte offset in the text.
     pub(crate) at: usize,
 }
 
-impl Typed {
-    pub(crate) fn new(expr: Expr, kind: Kind, dialect: Dialect, at: usize) -> Typed {
-        Typed {
+impl TypedExpr {
+    pub(crate) fn new(expr: Expr, kind: Kind, dialect: Dialect, at: usize) -> TypedExpr {
+        TypedExpr {
             expr,
-            ty: plain(kind, dialect),
+            ty: default_type(kind, dialect),
             at,
         }
     }
 }
 
 /// The type of a value that is no column.
-pub(crate) fn plain(kind: Kind, dialect: Dialect) -> Ty {
+pub(crate) fn default_type(kind: Kind, dialect: Dialect) -> Ty {
     Ty {
         kind,
         affinity: None,
         collation: match kind {
             Kind::Bytes if dialect != Dialect::Sqlite => Collation::Binary,
-            _ => Collation::default_of(dialect),
+            _ => Collation::default_for(dialect),
         },
         coercibility: match kind {
             Kind::Null => 6,
             _ => 4,
         },
         declared: None,
-        width: usual_width(kind),
+        width: default_width(kind),
     }
 }
 
 /// The width of a value that has the widest type of its kind.
-fn usual_width(kind: Kind) -> Width {
+fn default_width(kind: Kind) -> Width {
     let (bytes, digits, chars) = match kind {
         Kind::Int => (8, 20, 21),
         Kind::Unsigned => (8, 21, 21),
@@ -52,8 +52,8 @@ fn usual_width(kind: Kind) -> Width {
         Kind::Decimal(scale) => (0, 28, 28 + u32::from(scale > 0) + 1),
         Kind::Text | Kind::Bytes | Kind::Any => (0, 0, 255),
         Kind::Date => (0, 8, 10),
-        Kind::Time(fsp) => (0, 6 + u32::from(fsp), 10 + with_point(fsp)),
-        Kind::DateTime(fsp) => (0, 14 + u32::from(fsp), 19 + with_point(fsp)),
+        Kind::Time(fsp) => (0, 6 + u32::from(fsp), 10 + fraction_chars(fsp)),
+        Kind::DateTime(fsp) => (0, 14 + u32::from(fsp), 19 + fraction_chars(fsp)),
         Kind::Json => (0, 0, u32::MAX),
         Kind::Null => (0, 0, 0),
     };
@@ -64,7 +64,7 @@ fn usual_width(kind: Kind) -> Width {
     }
 }
 
-fn with_point(fsp: u8) -> u32 {
+fn fraction_chars(fsp: u8) -> u32 {
     match fsp {
         0 => 0,
         fsp => u32::from(fsp) + 1,
@@ -78,7 +78,7 @@ pub(crate) fn integer(unsigned: bool, digits: u32, chars: u32, dialect: Dialect)
         true => Kind::Unsigned,
         false => Kind::Int,
     };
-    let mut ty = plain(kind, dialect);
+    let mut ty = default_type(kind, dialect);
     ty.width = Width {
         bytes: match dialect {
             Dialect::MariaDb if chars < 10 => 4,
@@ -101,9 +101,9 @@ pub(crate) fn int(chars: u32, dialect: Dialect) -> Ty {
 }
 
 /// A truth value.
-pub(crate) fn truth(dialect: Dialect) -> Ty {
+pub(crate) fn boolean(dialect: Dialect) -> Ty {
     if dialect == Dialect::Sqlite {
-        return plain(Kind::Any, dialect);
+        return default_type(Kind::Any, dialect);
     }
     let mut ty = int(1, dialect);
     ty.width.digits = 0;
@@ -124,7 +124,7 @@ pub(crate) fn literal(value: &Value, dialect: Dialect) -> Ty {
 /// What `CAST(x AS SIGNED)` is on MariaDB: as wide as `x`.
 pub(crate) fn cast_signed(from: &Ty, dialect: Dialect) -> Ty {
     let digits = match from.kind {
-        Kind::Int | Kind::Unsigned | Kind::Decimal(_) => whole_digits(from).max(1),
+        Kind::Int | Kind::Unsigned | Kind::Decimal(_) => integer_digits(from).max(1),
         Kind::Text | Kind::Bytes => from.width.chars.clamp(1, 20),
         _ => 20,
     };
@@ -136,26 +136,26 @@ pub(crate) fn cast_signed(from: &Ty, dialect: Dialect) -> Ty {
 }
 
 /// In which numbers `-x` computes, and its type.
-pub(crate) fn negation(of: &Ty, dialect: Dialect) -> (Numbers, Ty) {
+pub(crate) fn negation(operand: &Ty, dialect: Dialect) -> (Arithmetic, Ty) {
     if dialect == Dialect::Sqlite {
-        return (Numbers::Dynamic, plain(Kind::Any, dialect));
+        return (Arithmetic::Dynamic, default_type(Kind::Any, dialect));
     }
-    match number_of(of.kind) {
-        Kind::Double => (Numbers::Double, plain(Kind::Double, dialect)),
+    match numeric_kind(operand.kind) {
+        Kind::Double => (Arithmetic::Double, default_type(Kind::Double, dialect)),
         Kind::Decimal(scale) => {
-            let mut ty = decimal(of.width.digits, scale, dialect);
+            let mut ty = decimal(operand.width.digits, scale, dialect);
             ty.width.chars += u32::from(dialect == Dialect::MariaDb);
-            (Numbers::Decimal { scale }, ty)
+            (Arithmetic::Decimal { scale }, ty)
         }
         number => {
             let longer = match (dialect, number) {
                 (Dialect::MariaDb, Kind::Int) | (_, Kind::Unsigned) => 1,
                 _ => 0,
             };
-            let chars = (of.width.chars + longer).max(2);
+            let chars = (operand.width.chars + longer).max(2);
             (
-                Numbers::Int,
-                integer(false, of.width.digits, chars, dialect),
+                Arithmetic::Int,
+                integer(false, operand.width.digits, chars, dialect),
             )
         }
     }
@@ -170,14 +170,14 @@ pub(crate) fn date_add(date: &Ty, amount: &Ty, unit: IntervalUnit, dialect: Dial
         _ => 0,
     };
     match date.kind {
-        Kind::Date if unit.is_whole_days() => plain(Kind::Date, dialect),
-        Kind::Date => plain(Kind::DateTime(more), dialect),
-        Kind::DateTime(fsp) => plain(Kind::DateTime(fsp.max(more)), dialect),
+        Kind::Date if unit.is_whole_days() => default_type(Kind::Date, dialect),
+        Kind::Date => default_type(Kind::DateTime(more), dialect),
+        Kind::DateTime(fsp) => default_type(Kind::DateTime(fsp.max(more)), dialect),
         Kind::Time(_) if unit.is_whole_days() && dialect == Dialect::MySql => {
             // Of the present day.
-            plain(Kind::DateTime(scale_of(date.kind)), dialect)
+            default_type(Kind::DateTime(scale_of(date.kind)), dialect)
         }
-        Kind::Time(fsp) => plain(Kind::Time(fsp.max(more)), dialect),
+        Kind::Time(fsp) => default_type(Kind::Time(fsp.max(more)), dialect),
         _ => {
             // A text that looks like a date or a time.
             let mut ty = text(29, dialect);
@@ -188,20 +188,20 @@ pub(crate) fn date_add(date: &Ty, amount: &Ty, unit: IntervalUnit, dialect: Dial
 }
 
 /// The type of `MIN(x)` and `MAX(x)`: that of `x`, but integers that are computed are `BIGINT`.
-pub(crate) fn extreme(of: &Ty, dialect: Dialect) -> Ty {
-    let mut ty = of.clone();
-    match (of.kind, dialect) {
+pub(crate) fn min_max_type(operand: &Ty, dialect: Dialect) -> Ty {
+    let mut ty = operand.clone();
+    match (operand.kind, dialect) {
         (Kind::Int | Kind::Unsigned, Dialect::MariaDb)
-            if of.declared.is_none() && of.width.digits > 0 =>
+            if operand.declared.is_none() && operand.width.digits > 0 =>
         {
             ty.width.bytes = 8;
         }
         (Kind::Null, Dialect::MariaDb) => ty.kind = Kind::Bytes,
         (Kind::Text, _) => {
             // MySQL gives the labels of an ENUM as CHAR, MariaDB as VARCHAR.
-            if let Some(DeclaredType::Enum(_)) = of.declared {
+            if let Some(DeclaredType::Enum(_)) = operand.declared {
                 ty.declared = match dialect {
-                    Dialect::MySql => Some(DeclaredType::Char(of.width.chars)),
+                    Dialect::MySql => Some(DeclaredType::Char(operand.width.chars)),
                     _ => None,
                 };
             }
@@ -212,12 +212,12 @@ pub(crate) fn extreme(of: &Ty, dialect: Dialect) -> Ty {
 }
 
 /// The type of `LAG(x)` and the like: that of `x` as an expression.
-pub(crate) fn of_other_row(of: &Ty, dialect: Dialect) -> Ty {
-    let mut ty = of.clone();
+pub(crate) fn value_window_type(operand: &Ty, dialect: Dialect) -> Ty {
+    let mut ty = operand.clone();
     if dialect == Dialect::Sqlite {
         ty.declared = None;
     }
-    if matches!(of.kind, Kind::Int | Kind::Unsigned) {
+    if matches!(operand.kind, Kind::Int | Kind::Unsigned) {
         ty.declared = None;
         if dialect == Dialect::MySql {
             ty.width.bytes = 8;
@@ -227,19 +227,19 @@ pub(crate) fn of_other_row(of: &Ty, dialect: Dialect) -> Ty {
 }
 
 /// The type of `@a := x`: that of `x`, but an integer is as wide as that of a function.
-pub(crate) fn assigned(of: &Ty, dialect: Dialect) -> Ty {
-    match of.kind {
+pub(crate) fn assignment_type(operand: &Ty, dialect: Dialect) -> Ty {
+    match operand.kind {
         Kind::Int | Kind::Unsigned => {
-            let unsigned = of.kind == Kind::Unsigned;
-            integer(unsigned, of.width.digits, of.width.chars, dialect)
+            let unsigned = operand.kind == Kind::Unsigned;
+            integer(unsigned, operand.width.digits, operand.width.chars, dialect)
         }
-        _ => of.clone(),
+        _ => operand.clone(),
     }
 }
 
 /// A decimal of so many digits, `scale` of them after the point.
 pub(crate) fn decimal(digits: u32, scale: u8, dialect: Dialect) -> Ty {
-    let mut ty = plain(Kind::Decimal(scale), dialect);
+    let mut ty = default_type(Kind::Decimal(scale), dialect);
     ty.width.digits = digits;
     ty.width.chars = digits + u32::from(scale > 0) + 1;
     ty
@@ -247,13 +247,13 @@ pub(crate) fn decimal(digits: u32, scale: u8, dialect: Dialect) -> Ty {
 
 /// A text of at most so many characters.
 pub(crate) fn text(chars: u32, dialect: Dialect) -> Ty {
-    let mut ty = plain(Kind::Text, dialect);
+    let mut ty = default_type(Kind::Text, dialect);
     ty.width.chars = chars;
     ty
 }
 
 /// The digits that an integer or decimal has before its point.
-pub(crate) fn whole_digits(ty: &Ty) -> u32 {
+pub(crate) fn integer_digits(ty: &Ty) -> u32 {
     ty.width.digits.saturating_sub(u32::from(scale_of(ty.kind)))
 }
 
@@ -266,7 +266,7 @@ fn scale_of(kind: Kind) -> u8 {
 
 /// The type that a column of a derived table or common table expression has which is computed into a
 /// temporary table: MySQL takes the narrower integer there.
-pub(crate) fn stored(ty: &Ty, dialect: Dialect) -> Ty {
+pub(crate) fn materialized_type(ty: &Ty, dialect: Dialect) -> Ty {
     let mut ty = ty.clone();
     match ty.kind {
         Kind::Int | Kind::Unsigned
@@ -286,7 +286,7 @@ pub(crate) fn stored(ty: &Ty, dialect: Dialect) -> Ty {
 }
 
 /// The type of a column.
-pub(crate) fn of_column(declared: &DeclaredType, collation: Collation) -> Ty {
+pub(crate) fn column_type(declared: &DeclaredType, collation: Collation) -> Ty {
     let kind = match declared {
         DeclaredType::Int { unsigned: true, .. } => Kind::Unsigned,
         DeclaredType::Year | DeclaredType::Bit(_) => Kind::Unsigned,
@@ -313,12 +313,12 @@ pub(crate) fn of_column(declared: &DeclaredType, collation: Collation) -> Ty {
         collation,
         coercibility: 2,
         declared: Some(declared.clone()),
-        width: width_of_column(declared, kind),
+        width: column_width(declared, kind),
     }
 }
 
-fn width_of_column(declared: &DeclaredType, kind: Kind) -> Width {
-    let mut width = usual_width(kind);
+fn column_width(declared: &DeclaredType, kind: Kind) -> Width {
+    let mut width = default_width(kind);
     match declared {
         DeclaredType::Int { bytes, unsigned } => {
             width.bytes = *bytes;
@@ -379,7 +379,7 @@ pub(crate) fn comparison(left: &Ty, right: &Ty, dialect: Dialect) -> Comparison 
     let collation = collation(left, right);
     if dialect == Dialect::Sqlite {
         let applied = sqlite_affinity(left.affinity, right.affinity);
-        return Comparison::Classes {
+        return Comparison::StorageClass {
             left: applied,
             right: applied,
             collation,
@@ -425,9 +425,9 @@ fn sqlite_affinity(left: Option<Affinity>, right: Option<Affinity>) -> Option<Af
 }
 
 /// How values of one type are compared with each other (grouping, sorting, `DISTINCT`).
-pub(crate) fn own_comparison(ty: &Ty, dialect: Dialect) -> Comparison {
+pub(crate) fn same_type_comparison(ty: &Ty, dialect: Dialect) -> Comparison {
     if dialect == Dialect::Sqlite {
-        return Comparison::Classes {
+        return Comparison::StorageClass {
             left: None,
             right: None,
             collation: ty.collation,
@@ -444,36 +444,36 @@ pub(crate) fn arithmetic(
     right: &Ty,
     division_digits: u8,
     dialect: Dialect,
-) -> (Numbers, Ty) {
+) -> (Arithmetic, Ty) {
     if dialect == Dialect::Sqlite {
-        return (Numbers::Dynamic, plain(Kind::Any, dialect));
+        return (Arithmetic::Dynamic, default_type(Kind::Any, dialect));
     }
     if matches!(
         op,
         Binary::BitAnd | Binary::BitOr | Binary::BitXor | Binary::ShiftLeft | Binary::ShiftRight
     ) {
-        return (Numbers::Unsigned, plain(Kind::Unsigned, dialect));
+        return (Arithmetic::Unsigned, default_type(Kind::Unsigned, dialect));
     }
-    let (l, r) = (number_of(left.kind), number_of(right.kind));
+    let (l, r) = (numeric_kind(left.kind), numeric_kind(right.kind));
     let unsigned = match op {
         Binary::Modulo => l == Kind::Unsigned,
         _ => l == Kind::Unsigned || r == Kind::Unsigned,
     };
     let numbers = match unsigned {
-        true => Numbers::Unsigned,
-        false => Numbers::Int,
+        true => Arithmetic::Unsigned,
+        false => Arithmetic::Int,
     };
     let sign = u32::from(!unsigned);
     if op == Binary::IntDivide {
         let digits = match (l, dialect) {
             (Kind::Double, _) => 21,
-            _ => whole_digits(left).max(1),
+            _ => integer_digits(left).max(1),
         };
         let chars = digits + if dialect == Dialect::MySql { sign } else { 0 };
         return (numbers, integer(unsigned, digits, chars, dialect));
     }
     if l == Kind::Double || r == Kind::Double {
-        return (Numbers::Double, plain(Kind::Double, dialect));
+        return (Arithmetic::Double, default_type(Kind::Double, dialect));
     }
     let (ls, rs) = (u32::from(scale_of(l)), u32::from(scale_of(r)));
     let (lw, rw) = (
@@ -494,7 +494,7 @@ pub(crate) fn arithmetic(
         };
         let scale = scale.min(28) as u8;
         return (
-            Numbers::Decimal { scale },
+            Arithmetic::Decimal { scale },
             decimal(digits.min(65), scale, dialect),
         );
     }
@@ -509,7 +509,7 @@ pub(crate) fn arithmetic(
 }
 
 /// What an operand is to arithmetic.
-fn number_of(kind: Kind) -> Kind {
+fn numeric_kind(kind: Kind) -> Kind {
     match kind {
         Kind::Text | Kind::Bytes | Kind::Json | Kind::Double | Kind::Any | Kind::Null => {
             Kind::Double
@@ -522,10 +522,10 @@ fn number_of(kind: Kind) -> Kind {
 }
 
 /// The type of a value that is one of several (`CASE`, `COALESCE`, the arms of `UNION`).
-pub(crate) fn unite(left: &Ty, right: &Ty, dialect: Dialect) -> Ty {
+pub(crate) fn common_type(left: &Ty, right: &Ty, dialect: Dialect) -> Ty {
     use Kind as K;
     if dialect == Dialect::Sqlite {
-        let mut ty = plain(K::Any, dialect);
+        let mut ty = default_type(K::Any, dialect);
         ty.collation = left.collation;
         return ty;
     }
@@ -540,13 +540,13 @@ pub(crate) fn unite(left: &Ty, right: &Ty, dialect: Dialect) -> Ty {
             ..only.clone()
         };
     }
-    let (kind, bytes) = united_kind(left, right, dialect);
-    let mut ty = plain(kind, dialect);
+    let (kind, bytes) = common_kind(left, right, dialect);
+    let mut ty = default_type(kind, dialect);
     ty.collation = collation(left, right);
     ty.coercibility = left.coercibility.min(right.coercibility);
     ty.width.bytes = bytes;
     let scale = u32::from(scale_of(kind));
-    ty.width.digits = whole_digits(left).max(whole_digits(right)) + scale;
+    ty.width.digits = integer_digits(left).max(integer_digits(right)) + scale;
     ty.width.chars = match kind {
         K::Text | K::Bytes | K::Int | K::Unsigned => left.width.chars.max(right.width.chars),
         K::Decimal(_) => ty.width.digits + u32::from(scale > 0) + 1,
@@ -566,7 +566,7 @@ pub(crate) fn unite(left: &Ty, right: &Ty, dialect: Dialect) -> Ty {
 }
 
 /// The kind of a value that is of either type, and the bytes of a number.
-fn united_kind(left: &Ty, right: &Ty, dialect: Dialect) -> (Kind, u8) {
+fn common_kind(left: &Ty, right: &Ty, dialect: Dialect) -> (Kind, u8) {
     use Kind as K;
     let bytes = left.width.bytes.max(right.width.bytes);
     let kind = match (left.kind, right.kind) {

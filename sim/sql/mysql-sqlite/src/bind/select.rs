@@ -7,22 +7,22 @@ use rowlock_model::{DbError, Dialect};
 use super::aggregate::sort_key;
 use super::conditions;
 use super::from::conjunct;
-use super::group::Regroup;
+use super::group::GroupContext;
 use super::query::plain_query;
-use super::rules::{self, Typed};
-use super::{Clause, Lowering};
+use super::rules::{self, TypedExpr};
+use super::{Binder, Clause};
 use crate::errors;
-use crate::parse::ast::{self, Item, Node, NodeKind};
+use crate::parse::ast::{self, Node, NodeKind, SelectItem};
 use crate::plan::TableUse;
-use crate::plan::cache::Chosen;
+use crate::plan::cache::AccessPathCache;
 use crate::plan::expr::{Expr, Unary, WindowKind};
 use crate::plan::query::{
-    Body, Conjunct, Grouping, KeyCondition, KeyOp, OutputColumn, Query, RangeKind, Select, SortBy,
-    SortKey, Source, Strength,
+    Body, Conjunct, Grouping, KeyCondition, KeyOp, LockStrength, OutputColumn, Query, RangeKind,
+    Select, SortBy, SortKey, Source,
 };
 use crate::plan::walk;
 
-impl Lowering<'_> {
+impl Binder<'_> {
     pub(super) fn select(
         &mut self,
         select: &ast::Select,
@@ -30,12 +30,12 @@ impl Lowering<'_> {
     ) -> Result<Query, DbError> {
         for word in &select.modifiers {
             match *word {
-                "SQL_CALC_FOUND_ROWS" => self.deprecated(
+                "SQL_CALC_FOUND_ROWS" => self.warn_deprecated(
                     1287,
                     "SQL_CALC_FOUND_ROWS is deprecated and will be removed in a future release. \
                      Consider using two separate queries instead.",
                 ),
-                "SQL_NO_CACHE" => self.deprecated(
+                "SQL_NO_CACHE" => self.warn_deprecated(
                     1681,
                     "'SQL_NO_CACHE' is deprecated and will be removed in a future release.",
                 ),
@@ -43,7 +43,7 @@ impl Lowering<'_> {
             }
         }
         let from = self.from(&select.from)?;
-        self.lock_entries(&query.locks)?;
+        self.apply_locking_clauses(&query.locks)?;
         let filter = match &select.filter {
             Some(filter) => {
                 self.level().no_aggregates = true;
@@ -55,8 +55,8 @@ impl Lowering<'_> {
         };
         self.level().grouped = !select.group.is_empty();
         self.named_windows(&select.windows)?;
-        self.level().takes_windows = true;
-        let (items, columns) = self.items(&select.items, select.at)?;
+        self.level().allows_windows = true;
+        let (items, columns) = self.select_list(&select.items, select.at)?;
         let visible = items.len();
         let names = items.iter().zip(&columns);
         self.level().aliases = names
@@ -105,11 +105,11 @@ impl Lowering<'_> {
             range: level.range,
             from: parts.from,
             filter: parts.filter,
-            chosen: Chosen::default(),
+            path_cache: AccessPathCache::default(),
         };
-        self.compute_early(&mut source);
-        conditions::fill(&mut source);
-        check_databases(&source)?;
+        self.hoist_const_conditions(&mut source);
+        conditions::extract_key_conditions(&mut source);
+        check_database_filters(&source)?;
         let explicit = !select.group.is_empty();
         if !explicit && level.aggregates.is_empty() && self.dialect != Dialect::Sqlite {
             // Without groups `HAVING` asks of each row, and chooses no index.
@@ -125,22 +125,22 @@ impl Lowering<'_> {
         let mut grouping = None;
         if grouped {
             let representative = self.representative(&level.aggregates);
-            let mut regroup = Regroup {
+            let mut regroup = GroupContext {
                 keys: parts.keys,
                 aggregates: level.aggregates,
                 source: &source,
-                explicit,
+                has_group_by: explicit,
             };
             for (i, target) in targets.iter_mut().enumerate() {
                 let at = parts.targets[i].at;
-                self.regroup(target, &mut regroup, i + 1, at)?;
+                self.rewrite_for_groups(target, &mut regroup, i + 1, at)?;
             }
             for (index, window) in windows.iter_mut().enumerate() {
-                let place = targets
+                let position = targets
                     .iter()
                     .position(|target| reads_window(target, index));
-                let place = place.map_or(1, |place| place + 1);
-                let mut problem = Ok(());
+                let position = position.map_or(1, |position| position + 1);
+                let mut result = Ok(());
                 let mut pieces: Vec<&mut Expr> = window.args.iter_mut().collect();
                 pieces.extend(window.partition.iter_mut().map(|(key, _)| key));
                 for key in &mut window.order {
@@ -153,13 +153,18 @@ impl Lowering<'_> {
                     pieces.extend(&mut aggregate.filter);
                 }
                 for piece in pieces {
-                    problem = problem.and(self.regroup(piece, &mut regroup, place, select.at));
+                    result = result.and(self.rewrite_for_groups(
+                        piece,
+                        &mut regroup,
+                        position,
+                        select.at,
+                    ));
                 }
-                problem?;
+                result?;
             }
             let mut having = parts.having.map(|having| having.expr);
             if let Some(having) = &mut having {
-                self.regroup(having, &mut regroup, 1, select.at)?;
+                self.rewrite_for_groups(having, &mut regroup, 1, select.at)?;
             }
             self.check_rollup(select, (is_sorted, !windows.is_empty()), &regroup)?;
             grouping = Some(Grouping {
@@ -167,7 +172,7 @@ impl Lowering<'_> {
                 keys: regroup.keys,
                 aggregates: regroup.aggregates,
                 having,
-                explicit,
+                has_group_by: explicit,
                 representative,
             });
         }
@@ -177,14 +182,14 @@ impl Lowering<'_> {
         if temporary && !self.is_sqlite() {
             for (column, target) in columns.iter_mut().zip(&targets) {
                 if reads_rows(target) {
-                    column.ty = rules::stored(&column.ty, self.dialect);
+                    column.ty = rules::materialized_type(&column.ty, self.dialect);
                 }
             }
         }
         let distinct = select.distinct.then(|| {
             columns
                 .iter()
-                .map(|c| rules::own_comparison(&c.ty, self.dialect))
+                .map(|c| rules::same_type_comparison(&c.ty, self.dialect))
                 .collect()
         });
         let body = Body::Select(Box::new(Select {
@@ -198,7 +203,7 @@ impl Lowering<'_> {
     }
 
     /// Applies locking clauses to the entries that they cover.
-    fn lock_entries(&mut self, locks: &[ast::Locking]) -> Result<(), DbError> {
+    fn apply_locking_clauses(&mut self, locks: &[ast::LockingClause]) -> Result<(), DbError> {
         for lock in locks {
             for name in &lock.of {
                 let known = self.level().range.iter().any(|e| e.alias == name.name);
@@ -212,43 +217,43 @@ impl Lowering<'_> {
                     .at(name.at));
                 }
             }
-            let mut touched = Vec::new();
+            let mut locked_tables = Vec::new();
             for entry in &mut self.level().range {
                 let named = lock.of.iter().any(|name| name.name == entry.alias);
                 if let RangeKind::Table(table) = &entry.kind
                     && (lock.of.is_empty() || named)
                 {
                     entry.lock = Some(lock.clause);
-                    if lock.clause.strength == Strength::Update {
-                        touched.push(Arc::clone(table));
+                    if lock.clause.strength == LockStrength::Update {
+                        locked_tables.push(Arc::clone(table));
                     }
                 }
             }
-            for table in touched {
-                self.touch(&table, TableUse::LockingRead);
+            for table in locked_tables {
+                self.record_table_use(&table, TableUse::LockingRead);
             }
         }
         Ok(())
     }
 
     /// A select list: the targets and the columns of the answer.
-    pub(super) fn items(
+    pub(super) fn select_list(
         &mut self,
-        items: &[Item],
+        items: &[SelectItem],
         at: usize,
-    ) -> Result<(Vec<Typed>, Vec<OutputColumn>), DbError> {
+    ) -> Result<(Vec<TypedExpr>, Vec<OutputColumn>), DbError> {
         let mut targets = Vec::new();
         let mut columns = Vec::new();
         for item in items {
             match item {
-                Item::Star(qualifier, star_at) => {
+                SelectItem::Star(qualifier, star_at) => {
                     let before = targets.len();
-                    self.star(qualifier.as_ref(), *star_at, &mut targets, &mut columns)?;
+                    self.expand_star(qualifier.as_ref(), *star_at, &mut targets, &mut columns)?;
                     if targets.len() == before {
-                        return Err(self.no_star(qualifier.as_ref(), *star_at));
+                        return Err(self.star_error(qualifier.as_ref(), *star_at));
                     }
                 }
-                Item::Expr(node, alias) => {
+                SelectItem::Expr(node, alias) => {
                     let typed = self.expr(node)?;
                     let name = match alias {
                         Some(alias) => alias.name.clone(),
@@ -270,7 +275,7 @@ impl Lowering<'_> {
 
     /// The name of a column without an alias: SQLite names a plain column as the table does, MySQL
     /// as written; everything else is called by its text.
-    fn column_name(&mut self, node: &Node, typed: &Typed) -> Arc<str> {
+    fn column_name(&mut self, node: &Node, typed: &TypedExpr) -> Arc<str> {
         if let NodeKind::Name(parts) = &node.kind
             && let Some(last) = parts.last()
         {
@@ -290,7 +295,7 @@ impl Lowering<'_> {
                 column,
             } = typed.expr
                 && let RangeKind::Virtual(table) = &self.level().range[entry as usize].kind
-                && table.names_columns
+                && table.uses_declared_names
             {
                 return table.columns[column as usize].0.clone();
             }
@@ -304,17 +309,17 @@ impl Lowering<'_> {
         self.text.get(node.at..node.end).unwrap_or_default().into()
     }
 
-    fn no_star(&mut self, qualifier: Option<&ast::Ident>, at: usize) -> DbError {
+    fn star_error(&mut self, qualifier: Option<&ast::Ident>, at: usize) -> DbError {
         let name = qualifier.map_or("*", |q| &*q.name);
         match qualifier {
-            Some(_) => errors::either(
+            Some(_) => errors::for_dialect(
                 self.dialect,
                 1051,
                 "42S02",
                 format!("Unknown table '{name}'"),
                 format!("no such table: {name}"),
             ),
-            None => errors::either(
+            None => errors::for_dialect(
                 self.dialect,
                 1096,
                 "HY000",
@@ -325,11 +330,11 @@ impl Lowering<'_> {
         .at(at)
     }
 
-    fn star(
+    fn expand_star(
         &mut self,
         qualifier: Option<&ast::Ident>,
         at: usize,
-        targets: &mut Vec<Typed>,
+        targets: &mut Vec<TypedExpr>,
         columns: &mut Vec<OutputColumn>,
     ) -> Result<(), DbError> {
         let sqlite = self.is_sqlite();
@@ -337,16 +342,16 @@ impl Lowering<'_> {
             return Ok(());
         };
         for (i, entry) in level.range.iter().enumerate() {
-            let wanted = match qualifier {
+            let is_selected = match qualifier {
                 Some(q) if sqlite => q.name.eq_ignore_ascii_case(&entry.alias),
                 Some(q) => q.name == entry.alias,
                 None => !level.only_qualified.contains(&i),
             };
-            if !wanted {
+            if !is_selected {
                 continue;
             }
             if let RangeKind::Virtual(table) = &entry.kind
-                && !table.unknown.is_empty()
+                && !table.unsupported_columns.is_empty()
                 && !self.in_exists
             {
                 return errors::unsupported("all columns of this table of the server", at);
@@ -355,7 +360,7 @@ impl Lowering<'_> {
                 if qualifier.is_none() && level.merged.contains(&(i, c)) {
                     continue;
                 }
-                targets.push(Typed {
+                targets.push(TypedExpr {
                     expr: Expr::Column {
                         level: 0,
                         entry: i as u32,
@@ -373,7 +378,7 @@ impl Lowering<'_> {
     fn group_keys(
         &mut self,
         select: &ast::Select,
-        items: &[Typed],
+        items: &[TypedExpr],
     ) -> Result<Vec<(Expr, crate::plan::expr::Comparison)>, DbError> {
         let mut keys = Vec::new();
         for node in &select.group {
@@ -396,7 +401,7 @@ impl Lowering<'_> {
                     typed?
                 }
             };
-            let by = rules::own_comparison(&typed.ty, self.dialect);
+            let by = rules::same_type_comparison(&typed.ty, self.dialect);
             keys.push((typed.expr, by));
         }
         Ok(keys)
@@ -405,7 +410,7 @@ impl Lowering<'_> {
     fn sort_select(
         &mut self,
         query: &ast::Query,
-        targets: &mut Vec<Typed>,
+        targets: &mut Vec<TypedExpr>,
         visible: usize,
         distinct: bool,
     ) -> Result<Vec<SortKey>, DbError> {
@@ -425,10 +430,10 @@ impl Lowering<'_> {
             };
             let position = if let Some(text) = &number {
                 let position = self.position(text, visible, key, sort.len())?;
-                match targets[position].ty.in_order_of_text() {
+                match targets[position].ty.sorts_as_text() {
                     true => position,
                     false => {
-                        targets.push(self.enum_place(targets[position].clone()));
+                        targets.push(self.in_numeric_context(targets[position].clone()));
                         targets.len() - 1
                     }
                 }
@@ -437,8 +442,8 @@ impl Lowering<'_> {
                 let typed = self.in_clause(Clause::Order, |l| l.expr(&key.expr));
                 self.level().alias_first = None;
                 let mut typed = typed?;
-                if !typed.ty.in_order_of_text() {
-                    typed = self.enum_place(typed);
+                if !typed.ty.sorts_as_text() {
+                    typed = self.in_numeric_context(typed);
                 }
                 let known = targets.iter().position(|target| {
                     target.expr == typed.expr && target.ty.collation == typed.ty.collation
@@ -457,7 +462,7 @@ impl Lowering<'_> {
                     }
                 }
             };
-            let by = rules::own_comparison(&targets[position].ty, self.dialect);
+            let by = rules::same_type_comparison(&targets[position].ty, self.dialect);
             sort.push(sort_key(SortBy::Target(position), by, key));
         }
         Ok(sort)
@@ -469,20 +474,20 @@ struct SelectParts {
     from: Option<crate::plan::query::From>,
     filter: Vec<Conjunct>,
     keys: Vec<(Expr, crate::plan::expr::Comparison)>,
-    having: Option<Typed>,
-    targets: Vec<Typed>,
+    having: Option<TypedExpr>,
+    targets: Vec<TypedExpr>,
 }
 
 /// Tables of the server that have rows of one database only are asked for that one.
-fn check_databases(source: &Source) -> Result<(), DbError> {
+fn check_database_filters(source: &Source) -> Result<(), DbError> {
     for entry in &source.range {
         let RangeKind::Virtual(table) = &entry.kind else {
             continue;
         };
-        let Some(column) = table.of_database else {
+        let Some(column) = table.database_column else {
             continue;
         };
-        let of_server = |operand: &Expr| {
+        let is_system_database = |operand: &Expr| {
             let Expr::Const(value) = operand else {
                 return false;
             };
@@ -492,7 +497,7 @@ fn check_databases(source: &Source) -> Result<(), DbError> {
         let names = |condition: &KeyCondition| {
             condition.column == Some(column)
                 && matches!(condition.op, KeyOp::Eq | KeyOp::In)
-                && !condition.operands.iter().any(of_server)
+                && !condition.operands.iter().any(is_system_database)
         };
         if !entry.conditions.iter().any(names) {
             let what = format!(

@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect};
 
-use super::Lowering;
-use super::expr::literal_for;
+use super::Binder;
+use super::expr::coerce_hex_literal;
 use super::names::Level;
 use crate::catalog::{
     Check, Column, ConflictAction, ForeignKey, Index, IndexKey, KeyPart, Relation, Table,
 };
 use crate::errors;
 use crate::parse::ast::{
-    self, ColumnDef, ColumnOption, Constraint, IndexDef, IndexedColumn, Node, Reference2,
+    self, ColumnDef, ColumnOption, Constraint, IndexDef, IndexedColumn, Node, ReferencesClause,
 };
 use crate::plan::Ddl;
 use crate::plan::expr::Expr;
 use crate::types::{Affinity, Collation, DeclaredType};
 
-impl Lowering<'_> {
+impl Binder<'_> {
     pub(super) fn create_table(
         &mut self,
         create: &ast::CreateTable,
@@ -28,8 +28,8 @@ impl Lowering<'_> {
             id: crate::catalog::TableId::default(),
             name: create.name.name.name.clone(),
             collation: match &create.collation {
-                Some(name) => self.collation_named(name)?,
-                None => Collation::default_of(self.dialect),
+                Some(name) => self.resolve_collation(name)?,
+                None => Collation::default_for(self.dialect),
             },
             columns: Vec::new(),
             indexes: Vec::new(),
@@ -63,20 +63,20 @@ impl Lowering<'_> {
                 foreign_keys: Vec::new(),
                 ..(*model).clone()
             };
-            return Ok(created(table, create, None, text));
+            return Ok(create_table_ddl(table, create, None, text));
         }
         let collation = table.collation;
         if let Some(charset) = &create.charset {
-            self.deprecated_charset(&charset.name);
+            self.warn_deprecated_charset(&charset.name);
         }
         for def in &create.columns {
             let mut column = self.column(def, collation)?;
             if create.strict {
-                self.strict_type(&table, def, &mut column)?;
+                self.check_strict_type(&table, def, &mut column)?;
             }
             if table.column(&column.name).is_some() {
                 let shown = &column.name;
-                return Err(errors::either(
+                return Err(errors::for_dialect(
                     self.dialect,
                     1060,
                     "42S21",
@@ -97,28 +97,28 @@ impl Lowering<'_> {
                     table.columns.push(defined);
                     continue;
                 }
-                let source = source_of(&query, at);
-                let mut made = self.column_of_query(column);
+                let source = source_column(&query, at);
+                let mut new_column = self.column_from_query(column);
                 if let Some(source) = source.filter(|_| !self.is_sqlite()) {
-                    made.not_null = source.not_null;
-                    made.default.clone_from(&source.default);
+                    new_column.not_null = source.not_null;
+                    new_column.default.clone_from(&source.default);
                 }
-                table.columns.push(made);
+                table.columns.push(new_column);
             }
             rows = Some(Box::new(query));
         }
         self.constraints(&mut table, create)?;
-        Ok(created(table, create, rows, text))
+        Ok(create_table_ddl(table, create, rows, text))
     }
 
-    fn column_of_query(&self, column: &crate::plan::query::OutputColumn) -> Column {
+    fn column_from_query(&self, column: &crate::plan::query::OutputColumn) -> Column {
         let ty = match (&column.ty.declared, self.is_sqlite()) {
             (Some(declared), _) => declared.clone(),
             (None, true) => DeclaredType::Sqlite {
                 name: "".into(),
                 affinity: column.ty.affinity.unwrap_or(Affinity::Blob),
             },
-            (None, false) => declared_of_kind(&column.ty),
+            (None, false) => declared_type_for(&column.ty),
         };
         Column {
             name: column.name.clone(),
@@ -130,8 +130,8 @@ impl Lowering<'_> {
             auto_increment: false,
             generated: None,
             stored: false,
-            width: Some(0),
-            is_document: false,
+            display_width: Some(0),
+            is_json: false,
             comment: None,
         }
     }
@@ -145,7 +145,7 @@ impl Lowering<'_> {
         let ty = match (&def.ty, self.is_sqlite()) {
             (Some(ty), true) => DeclaredType::Sqlite {
                 name: ty.name.as_str().into(),
-                affinity: Affinity::of_name(&ty.name),
+                affinity: Affinity::from_type_name(&ty.name),
             },
             (None, true) => DeclaredType::Sqlite {
                 name: "".into(),
@@ -155,20 +155,20 @@ impl Lowering<'_> {
             (None, false) => return errors::unsupported("a column without a type", def.name.at),
         };
         if let Some(written) = &def.ty {
-            self.deprecated_type(written, &ty);
+            self.warn_deprecated_type(written, &ty);
         }
         // MariaDB keeps documents as texts.
-        let is_document =
+        let is_json =
             self.dialect == Dialect::MariaDb && def.ty.as_ref().is_some_and(|ty| ty.name == "JSON");
         let collation = match &ty {
-            _ if is_document => Collation::Utf8mb4Bin,
+            _ if is_json => Collation::Utf8mb4Bin,
             DeclaredType::Binary(_) | DeclaredType::Varbinary(_) | DeclaredType::Blob(_) => {
                 Collation::Binary
             }
             _ => match def.ty.as_ref().and_then(|ty| ty.charset.as_ref()) {
-                Some((charset, usual)) => {
-                    self.deprecated_charset(&charset.name);
-                    self.collation_named(usual)?
+                Some((charset, default_collation)) => {
+                    self.warn_deprecated_charset(&charset.name);
+                    self.resolve_collation(default_collation)?
                 }
                 None => collation,
             },
@@ -187,8 +187,8 @@ impl Lowering<'_> {
             auto_increment: false,
             generated: None,
             stored: false,
-            width,
-            is_document,
+            display_width: width,
+            is_json,
             comment: None,
         };
         for option in &def.options {
@@ -203,12 +203,12 @@ impl Lowering<'_> {
                 }
                 ColumnOption::Default(node) => {
                     let mut value = self.constant(node)?;
-                    literal_for(&column.ty, &mut value);
+                    coerce_hex_literal(&column.ty, &mut value);
                     column.default = Some(value);
                 }
                 ColumnOption::OnUpdate(node) => column.on_update = Some(self.constant(node)?),
                 ColumnOption::Comment(text) => column.comment = Some(Arc::clone(text)),
-                ColumnOption::Collate(name) => column.collation = self.collation_named(name)?,
+                ColumnOption::Collate(name) => column.collation = self.resolve_collation(name)?,
                 ColumnOption::Null
                 | ColumnOption::PrimaryKey { .. }
                 | ColumnOption::Unique(..)
@@ -222,21 +222,21 @@ impl Lowering<'_> {
     }
 
     /// Character sets of which MySQL warns.
-    fn deprecated_charset(&mut self, charset: &str) {
+    fn warn_deprecated_charset(&mut self, charset: &str) {
         const UTF8: &str = "'utf8' is currently an alias for the character set UTF8MB3, but will be an \
                             alias for UTF8MB4 in a future release. Please consider using UTF8MB4 in \
                             order to be unambiguous.";
         const UTF8MB3: &str = "'utf8mb3' is deprecated and will be removed in a future release. Please \
                                use utf8mb4 instead";
         match charset.to_ascii_lowercase().as_str() {
-            "utf8" => self.deprecated(3719, UTF8),
-            "utf8mb3" => self.deprecated(1287, UTF8MB3),
+            "utf8" => self.warn_deprecated(3719, UTF8),
+            "utf8mb3" => self.warn_deprecated(1287, UTF8MB3),
             _ => {}
         }
     }
 
     /// Display widths and the like, of which MySQL warns.
-    fn deprecated_type(&mut self, written: &ast::TypeName, ty: &DeclaredType) {
+    fn warn_deprecated_type(&mut self, written: &ast::TypeName, ty: &DeclaredType) {
         const WIDTH: &str =
             "Integer display width is deprecated and will be removed in a future release.";
         const UNSIGNED: &str = "UNSIGNED for decimal and floating point data types is deprecated and \
@@ -247,16 +247,18 @@ impl Lowering<'_> {
             DeclaredType::Int { bytes, .. } => {
                 let is_boolean = *bytes == 1 && written.numbers == [1] && !written.unsigned;
                 if !written.numbers.is_empty() && !is_boolean {
-                    self.deprecated(1681, WIDTH);
+                    self.warn_deprecated(1681, WIDTH);
                 }
             }
-            DeclaredType::Decimal { .. } if written.unsigned => self.deprecated(1681, UNSIGNED),
+            DeclaredType::Decimal { .. } if written.unsigned => {
+                self.warn_deprecated(1681, UNSIGNED)
+            }
             DeclaredType::Float | DeclaredType::Double => {
                 if written.unsigned {
-                    self.deprecated(1681, UNSIGNED);
+                    self.warn_deprecated(1681, UNSIGNED);
                 }
                 if written.numbers.len() == 2 {
-                    self.deprecated(1681, DIGITS);
+                    self.warn_deprecated(1681, DIGITS);
                 }
             }
             _ => {}
@@ -264,7 +266,7 @@ impl Lowering<'_> {
     }
 
     /// The types that a `STRICT` table may have ("STRICT Tables", section 2).
-    fn strict_type(
+    fn check_strict_type(
         &self,
         table: &Table,
         def: &ColumnDef,
@@ -296,8 +298,13 @@ impl Lowering<'_> {
 
     /// The expression of a generated column. It may not read the rowid, which is not known when the
     /// row is made.
-    fn generated(&mut self, table: &Table, def: &ColumnDef, node: &Node) -> Result<Expr, DbError> {
-        let mut expr = self.steady_expr(table, node, "generated columns")?;
+    fn generated_expr(
+        &mut self,
+        table: &Table,
+        def: &ColumnDef,
+        node: &Node,
+    ) -> Result<Expr, DbError> {
+        let mut expr = self.deterministic_expr(table, node, "generated columns")?;
         let mut reads_rowid = false;
         crate::plan::walk::expr(&mut expr, 0, &mut |part, _| {
             reads_rowid |= match part {
@@ -315,14 +322,14 @@ impl Lowering<'_> {
 
     /// An expression of the schema over a row, whose value must always be the same. `place` is where it stands,
     /// as SQLite names it.
-    pub(super) fn steady_expr(
+    pub(super) fn deterministic_expr(
         &mut self,
         table: &Table,
         node: &Node,
         place: &str,
     ) -> Result<Expr, DbError> {
         let expr = self.row_expr(table, node)?;
-        if crate::plan::walk::draws(&expr) {
+        if crate::plan::walk::calls_random(&expr) {
             let message = format!("non-deterministic functions prohibited in {place}");
             return Err(errors::sqlite(1, message).at(node.at));
         }
@@ -359,7 +366,8 @@ impl Lowering<'_> {
         for (position, def) in create.columns.iter().enumerate() {
             for option in &def.options {
                 if let ColumnOption::Generated { expr, stored } = option {
-                    table.columns[position].generated = Some(self.generated(table, def, expr)?);
+                    table.columns[position].generated =
+                        Some(self.generated_expr(table, def, expr)?);
                     table.columns[position].stored = *stored;
                 }
             }
@@ -467,7 +475,7 @@ impl Lowering<'_> {
                     if table.indexes.iter().any(same) {
                         return Ok(());
                     }
-                    index.name = autoindex(table);
+                    index.name = autoindex_name(table);
                 }
                 table.indexes.push(index);
                 Ok(())
@@ -507,7 +515,7 @@ impl Lowering<'_> {
     }
 
     pub(super) fn no_key_column(&self, name: &str, at: usize) -> DbError {
-        errors::either(
+        errors::for_dialect(
             self.dialect,
             1072,
             "42000",
@@ -522,7 +530,7 @@ impl Lowering<'_> {
         table: &mut Table,
         name: Option<&ast::Ident>,
         columns: Vec<usize>,
-        reference: &Reference2,
+        reference: &ReferencesClause,
     ) -> ForeignKey {
         let number = table.foreign_keys.len() + 1;
         let name: Arc<str> = match name {
@@ -582,7 +590,7 @@ impl Lowering<'_> {
     ) -> Result<(), DbError> {
         if table.primary().is_some() || table.rowid_alias.is_some() {
             let name = &table.name;
-            return Err(errors::either(
+            return Err(errors::for_dialect(
                 self.dialect,
                 1068,
                 "42000",
@@ -629,10 +637,10 @@ impl Lowering<'_> {
                 }
             }
             table.indexes.insert(0, index);
-            table.indexes[0].name = autoindex(table);
+            table.indexes[0].name = autoindex_name(table);
             return Ok(());
         }
-        index.name = autoindex(table);
+        index.name = autoindex_name(table);
         table.indexes.push(index);
         Ok(())
     }
@@ -645,7 +653,7 @@ impl Lowering<'_> {
         unique: bool,
     ) -> Result<Option<u32>, DbError> {
         // The longest key of InnoDB has 3072 bytes.
-        const MOST: u32 = 3_072;
+        const MAX_KEY_BYTES: u32 = 3_072;
         let at = key.expr.at;
         let (whole, is_long) = match &column.ty {
             DeclaredType::Char(n) | DeclaredType::Varchar(n) => (*n, false),
@@ -663,11 +671,12 @@ impl Lowering<'_> {
             Some(length) => Ok(Some(length).filter(|length| *length < whole || is_long)),
             None if !is_long => Ok(None),
             None if self.dialect == Dialect::MariaDb && !unique => {
-                let message = format!("Specified key was too long; max key length is {MOST} bytes");
+                let message =
+                    format!("Specified key was too long; max key length is {MAX_KEY_BYTES} bytes");
                 self.warnings.push((1071, message));
                 Ok(Some(match column.ty {
-                    DeclaredType::Text(_) => MOST / 4,
-                    _ => MOST,
+                    DeclaredType::Text(_) => MAX_KEY_BYTES / 4,
+                    _ => MAX_KEY_BYTES,
                 }))
             }
             None if self.dialect == Dialect::MariaDb => {
@@ -701,16 +710,16 @@ impl Lowering<'_> {
                 (Some(position), _) => KeyPart::Column(position),
                 (None, Some(name)) => return Err(self.no_key_column(&name.name, name.at)),
                 (None, None) if self.is_sqlite() => {
-                    KeyPart::Expr(self.steady_expr(table, &key.expr, "index expressions")?)
+                    KeyPart::Expr(self.deterministic_expr(table, &key.expr, "index expressions")?)
                 }
                 (None, None) => {
                     return errors::unsupported("an index on an expression", key.expr.at);
                 }
             };
             let collation = match (&key.collation, position) {
-                (Some(name), _) => self.collation_named(name)?,
+                (Some(name), _) => self.resolve_collation(name)?,
                 (None, Some(position)) => table.columns[position].collation,
-                (None, None) => Collation::default_of(self.dialect),
+                (None, None) => Collation::default_for(self.dialect),
             };
             let prefix = match position {
                 Some(position) if !self.is_sqlite() => {
@@ -740,7 +749,7 @@ impl Lowering<'_> {
     }
 }
 
-pub(super) fn created(
+pub(super) fn create_table_ddl(
     table: Table,
     create: &ast::CreateTable,
     rows: Option<Box<crate::plan::query::Query>>,
@@ -755,7 +764,7 @@ pub(super) fn created(
 }
 
 /// The stored column that a column of a query is, if it is one as it stands.
-fn source_of(query: &crate::plan::query::Query, at: usize) -> Option<&Column> {
+fn source_column(query: &crate::plan::query::Query, at: usize) -> Option<&Column> {
     use crate::plan::query::{Body, RangeKind};
     let Body::Select(select) = &query.body else {
         return None;
@@ -775,7 +784,7 @@ fn source_of(query: &crate::plan::query::Query, at: usize) -> Option<&Column> {
 }
 
 /// The name of the next index that a constraint makes on SQLite.
-fn autoindex(table: &Table) -> Arc<str> {
+fn autoindex_name(table: &Table) -> Arc<str> {
     let count = table.indexes.iter().filter(|i| !i.name.is_empty()).count();
     format!("sqlite_autoindex_{}_{}", table.name, count + 1).into()
 }
@@ -816,7 +825,7 @@ fn name_checks(table: &mut Table, dialect: Dialect) {
 }
 
 /// The type of a column that a query makes on MySQL.
-fn declared_of_kind(ty: &crate::plan::query::Ty) -> DeclaredType {
+fn declared_type_for(ty: &crate::plan::query::Ty) -> DeclaredType {
     use crate::plan::query::Kind as K;
     // What is short enough is an INT.
     let bytes = if (1..10).contains(&ty.width.chars) {

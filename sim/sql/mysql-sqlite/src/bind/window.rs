@@ -3,8 +3,8 @@
 use rowlock_model::{DbError, Dialect};
 
 use super::aggregate::aggregate_kind;
-use super::rules::{self, Typed};
-use super::{Clause, Lowering};
+use super::rules::{self, TypedExpr};
+use super::{Binder, Clause};
 use crate::errors;
 use crate::parse::ast::{Call, Ident, NodeKind, Over};
 use crate::plan::expr::{AggregateKind, Expr, FrameBound, Window, WindowFrame, WindowKind};
@@ -13,36 +13,36 @@ use crate::plan::query::Kind;
 /// How a window without a name is called.
 const UNNAMED: &str = "<unnamed window>";
 
-impl Lowering<'_> {
+impl Binder<'_> {
     pub(super) fn window(
         &mut self,
         call: &Call,
         name: &str,
         over: &Over,
         at: usize,
-    ) -> Result<Typed, DbError> {
-        self.check_window_place(name, at)?;
+    ) -> Result<TypedExpr, DbError> {
+        self.check_window_context(name, at)?;
         // There are none inside of another one.
-        self.level().takes_windows = false;
-        let window = self.window_inside(call, name, over, at);
-        self.level().takes_windows = true;
+        self.level().allows_windows = false;
+        let window = self.window_call(call, name, over, at);
+        self.level().allows_windows = true;
         window
     }
 
     /// Window functions stand in the list of a `SELECT` and in its `ORDER BY`.
-    fn check_window_place(&mut self, name: &str, at: usize) -> Result<(), DbError> {
+    fn check_window_context(&mut self, name: &str, at: usize) -> Result<(), DbError> {
         let clause = self.clause;
-        let in_place = matches!(clause, Clause::Fields | Clause::Order);
+        let in_valid_clause = matches!(clause, Clause::Fields | Clause::Order);
         let level = self.levels.last();
-        let (takes, in_aggregate) =
-            level.map_or((false, false), |l| (l.takes_windows, l.no_aggregates));
-        if in_place && takes && !in_aggregate {
+        let (allows_windows, in_aggregate) =
+            level.map_or((false, false), |l| (l.allows_windows, l.no_aggregates));
+        if in_valid_clause && allows_windows && !in_aggregate {
             return Ok(());
         }
         let name = name.to_lowercase();
         Err(match self.dialect {
             Dialect::Sqlite => errors::sqlite(1, format!("misuse of window function {name}()")),
-            Dialect::MariaDb if in_place && takes => errors::mysql(
+            Dialect::MariaDb if in_valid_clause && allows_windows => errors::mysql(
                 4074,
                 "HY000",
                 "Window functions can not be used as arguments to group functions.",
@@ -61,15 +61,15 @@ impl Lowering<'_> {
         .at(at))
     }
 
-    fn window_inside(
+    fn window_call(
         &mut self,
         call: &Call,
         name: &str,
         over: &Over,
         at: usize,
-    ) -> Result<Typed, DbError> {
+    ) -> Result<TypedExpr, DbError> {
         let (kind, args, ty) = self.window_kind(call, name, at)?;
-        let over = self.resolved_window(over)?;
+        let over = self.resolve_window(over)?;
         let has_frame = matches!(
             kind,
             WindowKind::FirstValue
@@ -87,7 +87,7 @@ impl Lowering<'_> {
         let mut partition = Vec::new();
         for key in &over.partition {
             let typed = self.expr(key)?;
-            let by = rules::own_comparison(&typed.ty, self.dialect);
+            let by = rules::same_type_comparison(&typed.ty, self.dialect);
             partition.push((typed.expr, by));
         }
         let mut order = Vec::new();
@@ -104,7 +104,7 @@ impl Lowering<'_> {
             frame,
         });
         let index = level.windows.len() as u32 - 1;
-        Ok(Typed {
+        Ok(TypedExpr {
             expr: Expr::Window(index),
             ty,
             at,
@@ -156,7 +156,7 @@ impl Lowering<'_> {
                     return Err(errors::mysql(1235, "42000", message).at(at));
                 }
                 let (aggregate, ty) = self.aggregate(call, kind)?;
-                let ty = rules::of_other_row(&ty, self.dialect);
+                let ty = rules::value_window_type(&ty, self.dialect);
                 return Ok((WindowKind::Aggregate(Box::new(aggregate)), Vec::new(), ty));
             }
         };
@@ -166,12 +166,12 @@ impl Lowering<'_> {
             return Err(errors::syntax(self.dialect, &self.text, at, at + 1));
         }
         if !count.contains(&call.args.len()) {
-            return Err(self.wrong_count(call));
+            return Err(self.wrong_arg_count(call));
         }
         if kind == WindowKind::Ntile {
             match &call.args[0].kind {
                 NodeKind::Integer(parts) if parts.parse::<u64>().is_ok_and(|n| n > 0) => {}
-                NodeKind::Integer(_) => return Err(self.no_parts(at)),
+                NodeKind::Integer(_) => return Err(self.invalid_ntile_argument(at)),
                 _ => return errors::unsupported("this argument of NTILE", call.args[0].at),
             }
         }
@@ -180,13 +180,13 @@ impl Lowering<'_> {
             args.push(self.expr(arg)?);
         }
         let ty = match args.first() {
-            Some(arg) if value == Kind::Any => rules::of_other_row(&arg.ty, self.dialect),
-            _ => rules::plain(value, self.dialect),
+            Some(arg) if value == Kind::Any => rules::value_window_type(&arg.ty, self.dialect),
+            _ => rules::default_type(value, self.dialect),
         };
         Ok((kind, args.into_iter().map(|arg| arg.expr).collect(), ty))
     }
 
-    fn no_parts(&self, at: usize) -> DbError {
+    fn invalid_ntile_argument(&self, at: usize) -> DbError {
         match self.dialect {
             Dialect::Sqlite => {
                 errors::sqlite(1, "argument of ntile must be a positive integer").at(at)
@@ -199,7 +199,7 @@ impl Lowering<'_> {
     }
 
     /// A window with what it takes from the one that it refers to.
-    fn resolved_window(&mut self, over: &Over) -> Result<Over, DbError> {
+    fn resolve_window(&mut self, over: &Over) -> Result<Over, DbError> {
         let Some(base) = &over.base else {
             return Ok(over.clone());
         };
@@ -219,7 +219,7 @@ impl Lowering<'_> {
                 base,
             ));
         };
-        let found = self.resolved_window(found)?;
+        let found = self.resolve_window(found)?;
         if over.is_named {
             return Ok(found);
         }
@@ -317,14 +317,14 @@ impl Lowering<'_> {
             return Ok(WindowFrame::default());
         };
         let rank = |bound| match bound {
-            FrameBound::First => 0,
-            FrameBound::Before(_) => 1,
-            FrameBound::Current => 2,
-            FrameBound::After(_) => 3,
-            FrameBound::Last => 4,
+            FrameBound::UnboundedPreceding => 0,
+            FrameBound::Preceding(_) => 1,
+            FrameBound::CurrentRow => 2,
+            FrameBound::Following(_) => 3,
+            FrameBound::UnboundedFollowing => 4,
         };
-        let no_start = frame.start == FrameBound::Last;
-        let no_end = frame.end == FrameBound::First;
+        let no_start = frame.start == FrameBound::UnboundedFollowing;
+        let no_end = frame.end == FrameBound::UnboundedPreceding;
         if no_start || no_end || rank(frame.start) > rank(frame.end) {
             return Err(match self.dialect {
                 Dialect::Sqlite => errors::sqlite(1, "unsupported frame specification"),
@@ -347,7 +347,8 @@ impl Lowering<'_> {
             }
             .at(over.at));
         }
-        let is_distance = |bound| matches!(bound, FrameBound::Before(_) | FrameBound::After(_));
+        let is_distance =
+            |bound| matches!(bound, FrameBound::Preceding(_) | FrameBound::Following(_));
         if frame.by_rows || !(is_distance(frame.start) || is_distance(frame.end)) {
             return Ok(frame);
         }

@@ -4,33 +4,33 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect};
 
-use super::expr::literal_for;
+use super::expr::coerce_hex_literal;
 use super::names::Level;
-use super::{Clause, Lowered, Lowering, conditions, eliminate};
+use super::{Binder, BoundStatement, Clause, conditions, eliminate};
 use crate::catalog::Table;
 use crate::errors;
-use crate::parse::ast::{self, Ident, Item, Node, NodeKind, TableRef};
-use crate::plan::cache::Chosen;
+use crate::parse::ast::{self, Ident, Node, NodeKind, SelectItem, TableRef};
+use crate::plan::cache::AccessPathCache;
 use crate::plan::expr::Expr;
 use crate::plan::query::{Body, OutputColumn, Query, RangeKind, SortKey, Source};
 use crate::plan::walk;
 use crate::plan::{Assignment, Delete, PlanKind, TableUse, Update};
 
 /// Which column of a table a name in an `INSERT` or `SET` list is.
-pub(super) enum Target {
+pub(super) enum TargetColumn {
     Column(usize),
     Rowid,
 }
 
-impl Lowering<'_> {
-    pub(super) fn target(&self, table: &Table, name: &Ident) -> Option<Target> {
+impl Binder<'_> {
+    pub(super) fn target_column(&self, table: &Table, name: &Ident) -> Option<TargetColumn> {
         if let Some(column) = table.column(&name.name) {
-            return Some(Target::Column(column));
+            return Some(TargetColumn::Column(column));
         }
         let is = |word: &str| name.name.eq_ignore_ascii_case(word);
         let rowid =
             self.is_sqlite() && !table.without_rowid && (is("rowid") || is("oid") || is("_rowid_"));
-        rowid.then_some(Target::Rowid)
+        rowid.then_some(TargetColumn::Rowid)
     }
 
     /// `SET` lists of one or more tables.
@@ -38,11 +38,11 @@ impl Lowering<'_> {
         &mut self,
         set: &[ast::Assignment],
     ) -> Result<Vec<Assignment>, DbError> {
-        let mut lowered = Vec::new();
+        let mut bound = Vec::new();
         for assignment in set {
             if let [path] = &assignment.columns[..] {
                 let value = self.expr(&assignment.value)?.expr;
-                lowered.push(self.assignment(path, value)?);
+                bound.push(self.assignment(path, value)?);
                 continue;
             }
             let NodeKind::Row(values) = &assignment.value.kind else {
@@ -61,10 +61,10 @@ impl Lowering<'_> {
             }
             for (path, value) in assignment.columns.iter().zip(values) {
                 let value = self.expr(value)?.expr;
-                lowered.push(self.assignment(path, value)?);
+                bound.push(self.assignment(path, value)?);
             }
         }
-        Ok(lowered)
+        Ok(bound)
     }
 
     fn assignment(&mut self, path: &[Ident], value: Expr) -> Result<Assignment, DbError> {
@@ -86,27 +86,31 @@ impl Lowering<'_> {
             let RangeKind::Table(table) = &entry.kind else {
                 continue;
             };
-            if let Some(target) = self.target(table, column) {
-                if let Target::Column(c) = target
+            if let Some(target) = self.target_column(table, column) {
+                if let TargetColumn::Column(c) = target
                     && table.columns[c].generated.is_some()
                     && (sqlite || !matches!(value, Expr::Default))
                 {
                     if !sqlite {
                         let name = &table.columns[c].name;
-                        return Err(errors::generated(self.dialect, &table.name, name));
+                        return Err(errors::generated_column_value(
+                            self.dialect,
+                            &table.name,
+                            name,
+                        ));
                     }
                     let message = format!("cannot UPDATE generated column \"{}\"", column.name);
                     return Err(errors::sqlite(1, message).at(column.at));
                 }
                 let mut value = value.clone();
-                if let (Target::Column(c), false) = (&target, sqlite) {
-                    literal_for(&table.columns[*c].ty, &mut value);
+                if let (TargetColumn::Column(c), false) = (&target, sqlite) {
+                    coerce_hex_literal(&table.columns[*c].ty, &mut value);
                 }
                 found = Some(Assignment {
                     entry: i,
                     column: match target {
-                        Target::Column(c) => Some(c),
-                        Target::Rowid => None,
+                        TargetColumn::Column(c) => Some(c),
+                        TargetColumn::Rowid => None,
                     },
                     value,
                 });
@@ -121,18 +125,18 @@ impl Lowering<'_> {
 
     pub(super) fn returning(
         &mut self,
-        items: Option<&[Item]>,
+        items: Option<&[SelectItem]>,
         at: usize,
     ) -> Result<(Option<Vec<Expr>>, Vec<OutputColumn>), DbError> {
         let Some(items) = items else {
             return Ok((None, Vec::new()));
         };
         self.level().no_aggregates = true;
-        let before = std::mem::replace(&mut self.fields, "RETURNING");
-        let lowered = self.items(items, at);
-        self.fields = before;
+        let before = std::mem::replace(&mut self.field_list_name, "RETURNING");
+        let bound = self.select_list(items, at);
+        self.field_list_name = before;
         self.level().no_aggregates = false;
-        let (targets, columns) = lowered?;
+        let (targets, columns) = bound?;
         let exprs = targets.into_iter().map(|target| target.expr).collect();
         Ok((Some(exprs), columns))
     }
@@ -145,9 +149,9 @@ impl Lowering<'_> {
         match filter {
             Some(filter) => {
                 self.level().no_aggregates = true;
-                let lowered = self.in_clause(Clause::Where, |l| l.conjuncts(filter));
+                let bound = self.in_clause(Clause::Where, |l| l.conjuncts(filter));
                 self.level().no_aggregates = false;
-                lowered
+                bound
             }
             None => Ok(Vec::new()),
         }
@@ -159,17 +163,17 @@ impl Lowering<'_> {
         })
     }
 
-    pub(super) fn update(&mut self, update: &ast::Update) -> Result<Lowered, DbError> {
+    pub(super) fn update(&mut self, update: &ast::Update) -> Result<BoundStatement, DbError> {
         self.in_write = true;
         self.withs.push(Vec::new());
-        let lowered = self.in_level(Level::default(), |l| {
-            l.with(&update.with, update.recursive)?;
+        let bound = self.in_level(Level::default(), |l| {
+            l.with_clause(&update.with, update.recursive)?;
             l.update_in_level(update)
         });
         let with = self.withs.pop().unwrap_or_default();
-        let (mut lowered, columns) = lowered?;
-        lowered.with = with;
-        Ok((PlanKind::Update(Box::new(lowered)), columns, "UPDATE"))
+        let (mut bound, columns) = bound?;
+        bound.with = with;
+        Ok((PlanKind::Update(Box::new(bound)), columns, "UPDATE"))
     }
 
     fn update_in_level(
@@ -178,9 +182,9 @@ impl Lowering<'_> {
     ) -> Result<(Update, Vec<OutputColumn>), DbError> {
         let items: Vec<TableRef> = update.tables.iter().chain(&update.from).cloned().collect();
         let from = self.from(&items)?;
-        self.fields = "SET";
+        self.field_list_name = "SET";
         let set = self.assignments(&update.set)?;
-        self.fields = "SELECT";
+        self.field_list_name = "SELECT";
         let filter = self.filter(update.filter.as_ref())?;
         let sort = self.order(&update.order)?;
         let limit = match &update.limit {
@@ -205,10 +209,10 @@ impl Lowering<'_> {
         self.level().range.extend(rest);
         let mut exprs: Vec<&Expr> = set.iter().map(|a| &a.value).collect();
         exprs.extend(filter.iter().map(|c| &c.expr));
-        self.refuse_targets(&exprs, &targets)?;
-        let used = used_by(&exprs);
+        self.reject_target_subqueries(&exprs, &targets)?;
+        let used = referenced_columns(&exprs);
         let source = self.write_source(from, filter, &targets, &used)?;
-        let lowered = Update {
+        let bound = Update {
             with: Vec::new(),
             source,
             targets,
@@ -218,20 +222,20 @@ impl Lowering<'_> {
             limit,
             returning,
         };
-        Ok((lowered, output))
+        Ok((bound, output))
     }
 
-    pub(super) fn delete(&mut self, delete: &ast::Delete) -> Result<Lowered, DbError> {
+    pub(super) fn delete(&mut self, delete: &ast::Delete) -> Result<BoundStatement, DbError> {
         self.in_write = true;
         self.withs.push(Vec::new());
-        let lowered = self.in_level(Level::default(), |l| {
-            l.with(&delete.with, delete.recursive)?;
+        let bound = self.in_level(Level::default(), |l| {
+            l.with_clause(&delete.with, delete.recursive)?;
             l.delete_in_level(delete)
         });
         let with = self.withs.pop().unwrap_or_default();
-        let (mut lowered, columns) = lowered?;
-        lowered.with = with;
-        Ok((PlanKind::Delete(Box::new(lowered)), columns, "DELETE"))
+        let (mut bound, columns) = bound?;
+        bound.with = with;
+        Ok((PlanKind::Delete(Box::new(bound)), columns, "DELETE"))
     }
 
     fn delete_in_level(
@@ -254,10 +258,10 @@ impl Lowering<'_> {
         }
         let (returning, output) = self.returning(delete.returning.as_deref(), delete.at)?;
         let exprs: Vec<&Expr> = filter.iter().map(|c| &c.expr).collect();
-        self.refuse_targets(&exprs, &targets)?;
-        let used = used_by(&exprs);
+        self.reject_target_subqueries(&exprs, &targets)?;
+        let used = referenced_columns(&exprs);
         let source = self.write_source(from, filter, &targets, &used)?;
-        let lowered = Delete {
+        let bound = Delete {
             with: Vec::new(),
             source,
             targets,
@@ -266,7 +270,7 @@ impl Lowering<'_> {
             limit,
             returning,
         };
-        Ok((lowered, output))
+        Ok((bound, output))
     }
 
     fn delete_targets(&mut self, names: &[ast::TableName]) -> Result<Vec<usize>, DbError> {
@@ -297,15 +301,15 @@ impl Lowering<'_> {
             range: level.range,
             from,
             filter,
-            chosen: Chosen::default(),
+            path_cache: AccessPathCache::default(),
         };
-        conditions::fill(&mut source);
+        conditions::extract_key_conditions(&mut source);
         if self.dialect == Dialect::MariaDb {
             let written = targets.iter().fold(0, |all, target| all | (1 << target));
             let read = used.iter().fold(0, |all, (entry, _)| all | (1 << entry));
-            eliminate::of_source(&mut source, written | read);
+            eliminate::eliminate_in_source(&mut source, written | read);
         }
-        conditions::note(&mut source, used);
+        conditions::mark_columns_used(&mut source, used);
         let mut joined = Vec::new();
         walk::source(&mut source, 0, &mut |expr, depth| {
             if let Expr::Column {
@@ -319,14 +323,14 @@ impl Lowering<'_> {
             }
             true
         });
-        conditions::note(&mut source, &joined);
+        conditions::mark_columns_used(&mut source, &joined);
         for target in targets {
             let entry = &mut source.range[*target];
             entry.used_columns = u64::MAX;
             match &entry.kind {
                 RangeKind::Table(table) => {
                     let table = Arc::clone(table);
-                    self.touch(&table, TableUse::Write);
+                    self.record_table_use(&table, TableUse::Write);
                 }
                 _ => {
                     let shown = &entry.alias;
@@ -343,7 +347,11 @@ impl Lowering<'_> {
     }
 
     /// MySQL does not let a sub-select read the table that the statement changes.
-    fn refuse_targets(&mut self, exprs: &[&Expr], targets: &[usize]) -> Result<(), DbError> {
+    fn reject_target_subqueries(
+        &mut self,
+        exprs: &[&Expr],
+        targets: &[usize],
+    ) -> Result<(), DbError> {
         if self.dialect != Dialect::MySql {
             return Ok(());
         }
@@ -365,12 +373,12 @@ impl Lowering<'_> {
             double_quoted: false,
         };
         for expr in exprs {
-            self.refuse_target(expr, &ids, &ident)?;
+            self.reject_target_subquery(expr, &ids, &ident)?;
         }
         Ok(())
     }
 
-    pub(super) fn refuse_target(
+    pub(super) fn reject_target_subquery(
         &self,
         expr: &Expr,
         ids: &[crate::catalog::TableId],
@@ -380,7 +388,7 @@ impl Lowering<'_> {
         walk::expr(&mut expr.clone(), 0, &mut |inner, _| {
             let plan = match inner {
                 Expr::Subquery(plan) | Expr::Exists(plan) => Some(&**plan),
-                Expr::AnyOfRows { plan, .. } => Some(&**plan),
+                Expr::Quantified { plan, .. } => Some(&**plan),
                 _ => None,
             };
             if let Some(plan) = plan {
@@ -404,7 +412,7 @@ impl Lowering<'_> {
 }
 
 /// Columns of level 0 that expressions read.
-fn used_by(exprs: &[&Expr]) -> Vec<(usize, u32)> {
+fn referenced_columns(exprs: &[&Expr]) -> Vec<(usize, u32)> {
     let mut used = Vec::new();
     for expr in exprs {
         walk::expr(&mut (*expr).clone(), 0, &mut |inner, depth| {

@@ -14,23 +14,24 @@ use crate::functions::json;
 use crate::functions::temporal;
 use crate::types::DeclaredType;
 use crate::value::{
-    apply_affinity, as_datetime, as_decimal, as_float, mysql_text, number_of_text, round_decimal,
+    apply_affinity, as_datetime, as_decimal, as_float, mysql_text, parse_numeric_prefix,
+    round_decimal,
 };
 
 /// What went wrong when a value was converted, and what is stored where that is allowed.
 #[derive(Debug)]
-struct Problem {
+struct ConversionError {
     number: u16,
     sqlstate: &'static str,
-    what: String,
-    instead: Value,
+    message: String,
+    fallback: Value,
 }
 
 /// The value that a column stores for `value`; row is counted from 1, for messages.
 ///
 /// # Errors
 /// 1264, 1265, 1292, 1366, 1406 and the like in strict mode; outside of it the nearest value is stored.
-pub fn store(
+pub fn coerce_for_storage(
     column: &Column,
     value: Value,
     strict: bool,
@@ -59,12 +60,12 @@ pub fn store(
     }
     match to_type(&column.ty, value, dialect) {
         Ok(value) => Ok(value),
-        Err(problem) if strict => {
+        Err(error) if strict => {
             let place = format!(" for column '{}' at row {row}", column.name);
-            let message = format!("{}{place}", problem.what);
-            Err(errors::mysql(problem.number, problem.sqlstate, message))
+            let message = format!("{}{place}", error.message);
+            Err(errors::mysql(error.number, error.sqlstate, message))
         }
-        Err(problem) => Ok(problem.instead),
+        Err(error) => Ok(error.fallback),
     }
 }
 
@@ -76,67 +77,73 @@ pub(crate) fn convert(
 ) -> Result<Value, Stop> {
     Ok(match to_type(declared, value, dialect) {
         Ok(value) => value,
-        Err(problem) => match declared {
+        Err(error) => match declared {
             DeclaredType::Date
             | DeclaredType::DateTime(_)
             | DeclaredType::Timestamp(_)
             | DeclaredType::Time(_) => Value::Null,
-            _ => problem.instead,
+            _ => error.fallback,
         },
     })
 }
 
 /// A value as so many bits: a text is the number that its bytes make.
-fn bit(value: &Value, bits: u8) -> Result<Value, Problem> {
-    let most = i64::MAX.unsigned_abs() >> 63_u8.saturating_sub(bits);
+fn to_bit(value: &Value, bits: u8) -> Result<Value, ConversionError> {
+    let max_value = i64::MAX.unsigned_abs() >> 63_u8.saturating_sub(bits);
     let number = match value {
         Value::Text(_) | Value::Bytes(_) => {
-            let bytes = bytes_of(value);
+            let bytes = to_bytes(value);
             let add = |sum: u64, byte: &u8| sum.saturating_mul(256).saturating_add((*byte).into());
             bytes.iter().fold(0, add)
         }
-        _ => match integer(value, 8, true)? {
+        _ => match to_integer(value, 8, true)? {
             Value::Int(number) => number.unsigned_abs(),
             _ => u64::MAX,
         },
     };
-    match number <= most {
+    match number <= max_value {
         true => Ok(Value::Int(number as i64)),
-        false => Err(too_long(Value::Int(most as i64))),
+        false => Err(too_long(Value::Int(max_value as i64))),
     }
 }
 
-fn to_type(declared: &DeclaredType, value: Value, dialect: Dialect) -> Result<Value, Problem> {
+fn to_type(
+    declared: &DeclaredType,
+    value: Value,
+    dialect: Dialect,
+) -> Result<Value, ConversionError> {
     // MySQL rounds what is finer than the type, MariaDB cuts it.
     let fit = |micros: i64, fsp: u8| match dialect {
-        Dialect::MariaDb => temporal::cut(micros, fsp),
+        Dialect::MariaDb => temporal::truncate(micros, fsp),
         _ => temporal::round(micros, fsp),
     };
     match declared {
-        DeclaredType::Int { bytes, unsigned } => integer(&value, *bytes, *unsigned),
+        DeclaredType::Int { bytes, unsigned } => to_integer(&value, *bytes, *unsigned),
         DeclaredType::Decimal {
             precision,
             scale,
             unsigned,
-        } => decimal(&value, *precision, *scale, *unsigned).map_err(|problem| {
-            match (problem.number, dialect, &value) {
+        } => to_decimal(&value, *precision, *scale, *unsigned).map_err(|error| {
+            match (error.number, dialect, &value) {
                 // MySQL does not cut a text to the number that it begins with.
-                (1265, Dialect::MySql, Value::Text(text)) => Problem {
+                (1265, Dialect::MySql, Value::Text(text)) => ConversionError {
                     number: 1366,
                     sqlstate: "HY000",
-                    what: format!("Incorrect decimal value: '{text}'"),
-                    ..problem
+                    message: format!("Incorrect decimal value: '{text}'"),
+                    ..error
                 },
-                _ => problem,
+                _ => error,
             }
         }),
-        DeclaredType::Float => number(&value, "double").map(|x| Value::Float(f64::from(x as f32))),
-        DeclaredType::Double => number(&value, "double").map(Value::Float),
+        DeclaredType::Float => {
+            to_float(&value, "double").map(|x| Value::Float(f64::from(x as f32)))
+        }
+        DeclaredType::Double => to_float(&value, "double").map(Value::Float),
         DeclaredType::Char(length) => {
             let text = mysql_text(&value);
-            characters(text.trim_end_matches(' '), *length)
+            fit_to_length(text.trim_end_matches(' '), *length)
         }
-        DeclaredType::Varchar(length) => characters(&mysql_text(&value), *length),
+        DeclaredType::Varchar(length) => fit_to_length(&mysql_text(&value), *length),
         DeclaredType::Text(length) => {
             let text = mysql_text(&value);
             match text.len() as u64 > u64::from(*length) {
@@ -145,7 +152,7 @@ fn to_type(declared: &DeclaredType, value: Value, dialect: Dialect) -> Result<Va
             }
         }
         DeclaredType::Binary(length) => {
-            let mut bytes = bytes_of(&value);
+            let mut bytes = to_bytes(&value);
             if bytes.len() > *length as usize {
                 bytes.truncate(*length as usize);
                 return Err(too_long(Value::Bytes(bytes.into())));
@@ -154,7 +161,7 @@ fn to_type(declared: &DeclaredType, value: Value, dialect: Dialect) -> Result<Va
             Ok(Value::Bytes(bytes.into()))
         }
         DeclaredType::Varbinary(length) | DeclaredType::Blob(length) => {
-            let mut bytes = bytes_of(&value);
+            let mut bytes = to_bytes(&value);
             if bytes.len() as u64 > u64::from(*length) {
                 bytes.truncate(*length as usize);
                 return Err(too_long(Value::Bytes(bytes.into())));
@@ -166,11 +173,11 @@ fn to_type(declared: &DeclaredType, value: Value, dialect: Dialect) -> Result<Va
                 let days = micros.div_euclid(civil::DAY_MICROS);
                 Ok(i32::try_from(days).map_or(Value::Null, Value::Date))
             }
-            None => Err(not_temporal("date", &value)),
+            None => Err(invalid_temporal("date", &value)),
         },
         DeclaredType::DateTime(fsp) | DeclaredType::Timestamp(fsp) => match as_datetime(&value) {
             Some(micros) => Ok(Value::Timestamp(fit(micros, *fsp))),
-            None => Err(not_temporal("datetime", &value)),
+            None => Err(invalid_temporal("datetime", &value)),
         },
         DeclaredType::Time(fsp) => {
             let micros = match &value {
@@ -181,50 +188,52 @@ fn to_type(declared: &DeclaredType, value: Value, dialect: Dialect) -> Result<Va
                     let at = temporal::parse_datetime(text)?;
                     Some(at.rem_euclid(civil::DAY_MICROS))
                 }),
-                number => temporal::time_of_number(as_decimal(number)),
+                number => temporal::time_from_number(as_decimal(number)),
             };
             match micros {
                 Some(micros) => Ok(Value::Time(fit(micros, *fsp))),
-                None => Err(not_temporal("time", &value)),
+                None => Err(invalid_temporal("time", &value)),
             }
         }
-        DeclaredType::Year => integer(&value, 2, true),
-        DeclaredType::Bit(bits) => bit(&value, *bits),
-        DeclaredType::Enum(labels) => label(&value, labels),
-        DeclaredType::Json => json::stored(&mysql_text(&value)).ok_or_else(|| Problem {
-            number: 3140,
-            sqlstate: "22032",
-            what: "Invalid JSON text: \"Invalid value.\" at position 0 in value".to_owned(),
-            instead: Value::Null,
-        }),
+        DeclaredType::Year => to_integer(&value, 2, true),
+        DeclaredType::Bit(bits) => to_bit(&value, *bits),
+        DeclaredType::Enum(labels) => to_enum_label(&value, labels),
+        DeclaredType::Json => {
+            json::normalize_text(&mysql_text(&value)).ok_or_else(|| ConversionError {
+                number: 3140,
+                sqlstate: "22032",
+                message: "Invalid JSON text: \"Invalid value.\" at position 0 in value".to_owned(),
+                fallback: Value::Null,
+            })
+        }
         DeclaredType::Sqlite { affinity, .. } => Ok(apply_affinity(value, *affinity)),
     }
 }
 
-fn out_of_range(instead: Value) -> Problem {
-    Problem {
+fn out_of_range(fallback: Value) -> ConversionError {
+    ConversionError {
         number: 1264,
         sqlstate: "22003",
-        what: "Out of range value".to_owned(),
-        instead,
+        message: "Out of range value".to_owned(),
+        fallback,
     }
 }
 
-fn too_long(instead: Value) -> Problem {
-    Problem {
+fn too_long(fallback: Value) -> ConversionError {
+    ConversionError {
         number: 1406,
         sqlstate: "22001",
-        what: "Data too long".to_owned(),
-        instead,
+        message: "Data too long".to_owned(),
+        fallback,
     }
 }
 
-fn not_temporal(what: &str, value: &Value) -> Problem {
-    Problem {
+fn invalid_temporal(what: &str, value: &Value) -> ConversionError {
+    ConversionError {
         number: 1292,
         sqlstate: "22007",
-        what: format!("Incorrect {what} value: '{}'", mysql_text(value)),
-        instead: match what {
+        message: format!("Incorrect {what} value: '{}'", mysql_text(value)),
+        fallback: match what {
             "date" => Value::text("0000-00-00"),
             "datetime" => Value::text("0000-00-00 00:00:00"),
             _ => Value::Time(0),
@@ -233,16 +242,16 @@ fn not_temporal(what: &str, value: &Value) -> Problem {
 }
 
 /// A text that is not a number all through: 1366 if it begins with none, 1265 if with one.
-fn exact(value: &Value, what: &str) -> Result<Decimal, Problem> {
+fn parse_exact(value: &Value, what: &str) -> Result<Decimal, ConversionError> {
     let Value::Text(text) = value else {
         return Ok(as_decimal(value));
     };
     let number = as_decimal(value);
-    let (_, all) = number_of_text(text);
+    let (_, all) = parse_numeric_prefix(text);
     if all {
         return Ok(number);
     }
-    let instead = match number.to_i64() {
+    let fallback = match number.to_i64() {
         Some(i) => Value::Int(i),
         None => Value::Int(0),
     };
@@ -251,57 +260,62 @@ fn exact(value: &Value, what: &str) -> Result<Decimal, Problem> {
         .trim_start_matches(['+', '-', '.'])
         .starts_with(|c: char| c.is_ascii_digit());
     Err(match begins {
-        true => Problem {
+        true => ConversionError {
             number: 1265,
             sqlstate: "01000",
-            what: "Data truncated".to_owned(),
-            instead,
+            message: "Data truncated".to_owned(),
+            fallback,
         },
-        false => Problem {
+        false => ConversionError {
             number: 1366,
             sqlstate: "HY000",
-            what: format!("Incorrect {what} value: '{text}'"),
-            instead,
+            message: format!("Incorrect {what} value: '{text}'"),
+            fallback,
         },
     })
 }
 
-fn integer(value: &Value, bytes: u8, unsigned: bool) -> Result<Value, Problem> {
+fn to_integer(value: &Value, bytes: u8, unsigned: bool) -> Result<Value, ConversionError> {
     let bits = 8 * u32::from(bytes);
     let (low, high): (i128, i128) = match unsigned {
         true => (0, (1 << bits) - 1),
         false => (-(1 << (bits - 1)), (1 << (bits - 1)) - 1),
     };
-    let number = match exact(value, "integer") {
+    let number = match parse_exact(value, "integer") {
         Ok(number) => number,
-        Err(mut problem) => {
-            if let Value::Int(i) = problem.instead {
-                problem.instead = whole(i128::from(i).clamp(low, high));
+        Err(mut error) => {
+            if let Value::Int(i) = error.fallback {
+                error.fallback = integer_value(i128::from(i).clamp(low, high));
             }
-            return Err(problem);
+            return Err(error);
         }
     };
     let rounded = round_decimal(number, 0).to_i128().unwrap_or(i128::MAX);
     match (low..=high).contains(&rounded) {
-        true => Ok(whole(rounded)),
-        false => Err(out_of_range(whole(rounded.clamp(low, high)))),
+        true => Ok(integer_value(rounded)),
+        false => Err(out_of_range(integer_value(rounded.clamp(low, high)))),
     }
 }
 
-fn whole(i: i128) -> Value {
+fn integer_value(i: i128) -> Value {
     match i64::try_from(i) {
         Ok(i) => Value::Int(i),
         Err(_) => Value::Decimal(Decimal::from(i)),
     }
 }
 
-fn decimal(value: &Value, precision: u8, scale: u8, unsigned: bool) -> Result<Value, Problem> {
-    let number = match exact(value, "decimal") {
+fn to_decimal(
+    value: &Value,
+    precision: u8,
+    scale: u8,
+    unsigned: bool,
+) -> Result<Value, ConversionError> {
+    let number = match parse_exact(value, "decimal") {
         Ok(number) => number,
-        Err(mut problem) => {
+        Err(mut error) => {
             let nearest = round_decimal(as_decimal(value), scale);
-            problem.instead = Value::Decimal(nearest);
-            return Err(problem);
+            error.fallback = Value::Decimal(nearest);
+            return Err(error);
         }
     };
     let rounded = round_decimal(number, scale);
@@ -318,21 +332,21 @@ fn decimal(value: &Value, precision: u8, scale: u8, unsigned: bool) -> Result<Va
     Ok(Value::Decimal(rounded))
 }
 
-fn number(value: &Value, what: &str) -> Result<f64, Problem> {
+fn to_float(value: &Value, what: &str) -> Result<f64, ConversionError> {
     if let Value::Text(text) = value
-        && !number_of_text(text).1
+        && !parse_numeric_prefix(text).1
     {
-        let mut problem = exact(value, what)
+        let mut error = parse_exact(value, what)
             .err()
             .unwrap_or_else(|| out_of_range(Value::Null));
-        problem.instead = Value::Float(as_float(value));
-        return Err(problem);
+        error.fallback = Value::Float(as_float(value));
+        return Err(error);
     }
     Ok(as_float(value))
 }
 
 /// At most `length` characters; spaces beyond are cut without an error.
-fn characters(text: &str, length: u32) -> Result<Value, Problem> {
+fn fit_to_length(text: &str, length: u32) -> Result<Value, ConversionError> {
     let end = text.char_indices().nth(length as usize);
     match end {
         None => Ok(Value::text(text)),
@@ -343,14 +357,14 @@ fn characters(text: &str, length: u32) -> Result<Value, Problem> {
     }
 }
 
-fn bytes_of(value: &Value) -> Vec<u8> {
+fn to_bytes(value: &Value) -> Vec<u8> {
     match value {
         Value::Bytes(bytes) => bytes.to_vec(),
         other => mysql_text(other).as_bytes().to_vec(),
     }
 }
 
-fn label(value: &Value, labels: &[std::sync::Arc<str>]) -> Result<Value, Problem> {
+fn to_enum_label(value: &Value, labels: &[std::sync::Arc<str>]) -> Result<Value, ConversionError> {
     let found = match value {
         Value::Int(i) => usize::try_from(*i - 1).ok().and_then(|i| labels.get(i)),
         other => {
@@ -361,11 +375,11 @@ fn label(value: &Value, labels: &[std::sync::Arc<str>]) -> Result<Value, Problem
     };
     match found {
         Some(label) => Ok(Value::Text(label.clone())),
-        None => Err(Problem {
+        None => Err(ConversionError {
             number: 1265,
             sqlstate: "01000",
-            what: "Data truncated".to_owned(),
-            instead: Value::text(""),
+            message: "Data truncated".to_owned(),
+            fallback: Value::text(""),
         }),
     }
 }

@@ -3,15 +3,15 @@
 use std::cmp::Ordering;
 use std::rc::Rc;
 
-use rowlock_engine::trace::{Condition, Learned};
+use rowlock_engine::trace::{PredicateResult, ScanPredicate};
 use rowlock_model::{DbError, Dialect, Row, Value};
 use rustc_hash::FxHashMap;
 
 use super::Executor;
-use super::join::Ask;
+use super::join::ReadRequest;
 use super::select::compare_key;
 use crate::catalog::Table;
-use crate::exec::eval::{Env, Frame, Tuple, eval, test};
+use crate::exec::eval::{Env, Frame, Tuple, eval, eval_predicate};
 use crate::exec::storage::{Host, Stop, Storage, StoredRow};
 use crate::plan::expr::{Expr, HostFunction};
 use crate::plan::query::{SortBy, SortKey, SubPlan, SubPlanId};
@@ -19,7 +19,7 @@ use crate::plan::walk;
 
 /// An expression in which all but the row of the scan is replaced by its value, as far as it has one.
 #[derive(Debug)]
-struct Part {
+struct RowExpr {
     /// `None` if it needs a number of the row that is none of its columns.
     expr: Option<Expr>,
     /// What it reads of the row.
@@ -28,52 +28,58 @@ struct Part {
 
 /// The conditions of a scan.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct CapturedPredicate {
     dialect: Dialect,
     entry: usize,
     rowid_alias: Option<usize>,
-    tests: Vec<Part>,
+    predicates: Vec<RowExpr>,
     /// How many rows are wanted, if they are not joined with others, and in which order.
     limit: Option<u64>,
-    order: Vec<(SortKey, Part)>,
+    order: Vec<(SortKey, RowExpr)>,
     /// The keys of the last row that is wanted, if there were so many.
-    last: Option<Vec<Value>>,
+    last_keys: Option<Vec<Value>>,
     /// The rows of sub-selects that are run once.
-    once: Vec<(SubPlanId, Rc<[Row]>)>,
+    subquery_results: Vec<(SubPlanId, Rc<[Row]>)>,
 }
 
 impl<S: Storage> Executor<'_, S> {
     /// What the scan of an entry is about to ask for.
-    pub(super) fn asked(
+    pub(super) fn capture_predicate(
         &mut self,
-        ask: &Ask<'_>,
+        request: &ReadRequest<'_>,
         entry: usize,
         table: &Table,
         tests: &[&Expr],
         frame: &Frame<'_>,
-    ) -> Asked {
+    ) -> CapturedPredicate {
         let dialect = self.dialect;
-        let limit = ask.limit.filter(|_| ask.source.range.len() == 1);
-        let mut part = |expr: &Expr| self.part(expr, entry, table, frame);
+        let limit = request.limit.filter(|_| request.source.range.len() == 1);
+        let mut part = |expr: &Expr| self.capture_expr(expr, entry, table, frame);
         let tests = tests.iter().map(|test| part(test)).collect();
-        let keys = ask.order.iter().filter(|_| limit.is_some());
+        let keys = request.order.iter().filter(|_| limit.is_some());
         let order = keys.filter_map(|key| match &key.by {
             SortBy::Expr(by) => Some((key.clone(), part(by))),
             SortBy::Target(_) => None,
         });
-        Asked {
+        CapturedPredicate {
             dialect,
             entry,
             rowid_alias: table.rowid_alias,
-            tests,
+            predicates: tests,
             limit,
             order: order.collect(),
-            last: None,
-            once: Vec::new(),
+            last_keys: None,
+            subquery_results: Vec::new(),
         }
     }
 
-    fn part(&mut self, expr: &Expr, own: usize, table: &Table, frame: &Frame<'_>) -> Part {
+    fn capture_expr(
+        &mut self,
+        expr: &Expr,
+        own: usize,
+        table: &Table,
+        frame: &Frame<'_>,
+    ) -> RowExpr {
         let mut expr = expr.clone();
         let mut columns = Vec::new();
         let mut is_in_row = true;
@@ -89,7 +95,7 @@ impl<S: Storage> Executor<'_, S> {
                     columns.extend(table.rowid_alias);
                     is_in_row &= table.rowid_alias.is_some();
                 }
-                _ if depth == 0 && is_steady(e) => {
+                _ if depth == 0 && is_stable(e) => {
                     if let Ok(value) = eval(e, frame, self) {
                         *e = Expr::Const(value);
                     }
@@ -98,7 +104,7 @@ impl<S: Storage> Executor<'_, S> {
             }
             true
         });
-        Part {
+        RowExpr {
             expr: is_in_row.then_some(expr),
             columns,
         }
@@ -107,7 +113,7 @@ impl<S: Storage> Executor<'_, S> {
 
 /// Whether something that is not of the scan's own row has one value during the scan, and asking for it changes
 /// nothing.
-fn is_steady(expr: &Expr) -> bool {
+fn is_stable(expr: &Expr) -> bool {
     use HostFunction as F;
     match expr {
         Expr::Param(_)
@@ -129,42 +135,45 @@ fn is_steady(expr: &Expr) -> bool {
     }
 }
 
-impl Asked {
+impl CapturedPredicate {
     /// The scan is over, or waits, and has given the rows in `read`. Those behind its limit are taken out.
-    pub(super) fn condition<R>(
+    pub(super) fn into_condition<R>(
         mut self,
         once: &FxHashMap<SubPlanId, Rc<[Row]>>,
         read: &mut Vec<StoredRow<R>>,
-    ) -> Condition {
-        self.once = once
+    ) -> ScanPredicate {
+        self.subquery_results = once
             .iter()
             .map(|(id, rows)| (*id, Rc::clone(rows)))
             .collect();
-        self.once.sort_by_key(|(id, _)| id.0);
-        self.last = self.last_of(read);
-        read.retain(|row| self.against_last(&row.values).is_none_or(Ordering::is_le));
-        Condition::new(&format!("{self:?}"), move |row| self.learn(row))
+        self.subquery_results.sort_by_key(|(id, _)| id.0);
+        self.last_keys = self.last_keys_within_limit(read);
+        read.retain(|row| {
+            self.compare_to_last(&row.values)
+                .is_none_or(Ordering::is_le)
+        });
+        ScanPredicate::new(&format!("{self:?}"), move |row| self.observe_row(row))
     }
 
-    fn last_of<R>(&self, read: &[StoredRow<R>]) -> Option<Vec<Value>> {
-        let place = usize::try_from(self.limit?).ok()?.checked_sub(1)?;
+    fn last_keys_within_limit<R>(&self, read: &[StoredRow<R>]) -> Option<Vec<Value>> {
+        let index = usize::try_from(self.limit?).ok()?.checked_sub(1)?;
         let keys = read.iter().map(|row| self.keys(&row.values));
         let mut keys: Vec<Vec<Value>> = keys.collect::<Option<_>>()?;
         keys.sort_by(|a, b| self.compare(a, b));
         // `MIN` asks for the first row too, but goes on behind a NULL.
         keys.into_iter()
-            .nth(place)
+            .nth(index)
             .filter(|last| last[..] != [Value::Null])
     }
 
-    fn learn(&self, row: &Row) -> Learned {
+    fn observe_row(&self, row: &Row) -> PredicateResult {
         // Among rows that sort the same, any is a right answer.
-        if self.against_last(row).is_some_and(Ordering::is_ge) {
+        if self.compare_to_last(row).is_some_and(Ordering::is_ge) {
             return None;
         }
         let mut learned = Vec::new();
-        for part in &self.tests {
-            match self.of_row(part, row, |e, frame| test(e, frame, &mut &*self)) {
+        for part in &self.predicates {
+            match self.eval_on_row(part, row, |e, frame| eval_predicate(e, frame, &mut &*self)) {
                 Some(true) => {}
                 Some(false) => return None,
                 None => learned.extend(part.columns.iter().map(|at| row[*at].clone())),
@@ -173,13 +182,13 @@ impl Asked {
         Some(learned)
     }
 
-    fn against_last(&self, row: &Row) -> Option<Ordering> {
-        let last = self.last.as_ref()?;
+    fn compare_to_last(&self, row: &Row) -> Option<Ordering> {
+        let last = self.last_keys.as_ref()?;
         Some(self.compare(&self.keys(row)?, last))
     }
 
     fn keys(&self, row: &Row) -> Option<Vec<Value>> {
-        let value = |part| self.of_row(part, row, |e, frame| eval(e, frame, &mut &*self));
+        let value = |part| self.eval_on_row(part, row, |e, frame| eval(e, frame, &mut &*self));
         self.order.iter().map(|(_, part)| value(part)).collect()
     }
 
@@ -190,9 +199,9 @@ impl Asked {
     }
 
     /// What an expression comes to for a row, if that decides it.
-    fn of_row<T>(
+    fn eval_on_row<T>(
         &self,
-        part: &Part,
+        part: &RowExpr,
         row: &Row,
         run: impl FnOnce(&Expr, &Frame<'_>) -> Result<T, Stop>,
     ) -> Option<T> {
@@ -204,21 +213,21 @@ impl Asked {
                 .and_then(|at| row[at].as_int())
                 .unwrap_or(0),
         }));
-        run(part.expr.as_ref()?, &Frame::of_rows(&tuples, None)).ok()
+        run(part.expr.as_ref()?, &Frame::from_rows(&tuples, None)).ok()
     }
 }
 
-fn unknown() -> Stop {
+fn undetermined() -> Stop {
     DbError::unsupported("more than the row here", None).into()
 }
 
-impl Host for &Asked {
+impl Host for &CapturedPredicate {
     fn param(&self, _: usize) -> Result<Value, Stop> {
-        Err(unknown())
+        Err(undetermined())
     }
 
     fn call(&mut self, _: HostFunction, _: &[Value]) -> Result<Value, Stop> {
-        Err(unknown())
+        Err(undetermined())
     }
 
     fn user_variable(&mut self, _: &str) -> Value {
@@ -228,7 +237,7 @@ impl Host for &Asked {
     fn set_user_variable(&mut self, _: &str, _: Value) {}
 
     fn system_variable(&mut self, _: &str, _: bool) -> Result<Value, Stop> {
-        Err(unknown())
+        Err(undetermined())
     }
 
     fn warn(&mut self, _: u16, _: String) {}
@@ -238,13 +247,15 @@ impl Host for &Asked {
     }
 }
 
-impl Env for &Asked {
+impl Env for &CapturedPredicate {
     fn dialect(&self) -> Dialect {
         self.dialect
     }
 
     fn subquery(&mut self, plan: &SubPlan, _: &Frame<'_>) -> Result<Rc<[Row]>, Stop> {
-        let known = self.once.iter().find(|(id, _)| *id == plan.id);
-        known.map(|(_, rows)| Rc::clone(rows)).ok_or_else(unknown)
+        let known = self.subquery_results.iter().find(|(id, _)| *id == plan.id);
+        known
+            .map(|(_, rows)| Rc::clone(rows))
+            .ok_or_else(undetermined)
     }
 }

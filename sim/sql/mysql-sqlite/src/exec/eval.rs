@@ -53,7 +53,7 @@ impl<'f> Frame<'f> {
     }
 
     /// A level with rows only.
-    pub fn of_rows(rows: &'f [Option<Tuple>], outer: Option<&'f Frame<'f>>) -> Frame<'f> {
+    pub fn from_rows(rows: &'f [Option<Tuple>], outer: Option<&'f Frame<'f>>) -> Frame<'f> {
         Frame {
             rows,
             group: &[],
@@ -102,7 +102,7 @@ fn bool_value(b: Option<bool>) -> Value {
 ///
 /// # Errors
 /// As [`eval`].
-pub fn test<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<bool, Stop> {
+pub fn eval_predicate<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<bool, Stop> {
     Ok(truth(&eval(expr, frame, env)?) == Some(true))
 }
 
@@ -169,15 +169,15 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
         Expr::Compare { op, by, sides } => {
             let left = eval(&sides.0, frame, env)?;
             let right = eval(&sides.1, frame, env)?;
-            Ok(bool_value(compared(*op, *by, &left, &right)))
+            Ok(bool_value(eval_comparison(*op, *by, &left, &right)))
         }
         Expr::CompareRows { op, fields } => compare_rows(*op, fields, frame, env),
         Expr::Between { parts, by, negated } => {
             let value = eval(&parts.0, frame, env)?;
             let low = eval(&parts.1, frame, env)?;
             let high = eval(&parts.2, frame, env)?;
-            let above = compared(Compare::Ge, by.0, &value, &low);
-            let below = compared(Compare::Le, by.1, &value, &high);
+            let above = eval_comparison(Compare::Ge, by.0, &value, &low);
+            let below = eval_comparison(Compare::Le, by.1, &value, &high);
             Ok(negate(and(above, below), *negated))
         }
         Expr::InList {
@@ -189,7 +189,7 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
             let mut found = Some(false);
             for (item, by) in items {
                 let item = eval(item, frame, env)?;
-                found = or(found, compared(Compare::Eq, *by, &value, &item));
+                found = or(found, eval_comparison(Compare::Eq, *by, &value, &item));
                 if found == Some(true) {
                     break;
                 }
@@ -201,12 +201,12 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
             items,
             negated,
         } => in_row_list(left, items, *negated, frame, env),
-        Expr::AnyOfRows {
+        Expr::Quantified {
             op,
             all,
             left,
             plan,
-        } => any_of_rows(*op, *all, left, plan, frame, env),
+        } => eval_quantified(*op, *all, left, plan, frame, env),
         Expr::IsNull { expr, negated } => {
             let is_null = eval(expr, frame, env)?.is_null();
             Ok(bool_value(Some(is_null != *negated)))
@@ -230,20 +230,28 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
             otherwise,
         } => {
             for (when, then) in branches {
-                if test(when, frame, env)? {
+                if eval_predicate(when, frame, env)? {
                     return eval(then, frame, env);
                 }
             }
             eval(otherwise, frame, env)
         }
-        Expr::Unary { op, numbers, expr } => {
+        Expr::Unary {
+            op,
+            arithmetic: numbers,
+            expr,
+        } => {
             let value = eval(expr, frame, env)?;
             Ok(match unary(*op, *numbers, &value)? {
                 Value::Float(0.0) if env.dialect() == Dialect::MariaDb => Value::Float(0.0),
                 value => value,
             })
         }
-        Expr::Binary { op, numbers, sides } => {
+        Expr::Binary {
+            op,
+            arithmetic: numbers,
+            sides,
+        } => {
             let left = eval(&sides.0, frame, env)?;
             let right = eval(&sides.1, frame, env)?;
             if left.is_null() || right.is_null() {
@@ -288,7 +296,7 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
             for arg in args {
                 values.push(eval(arg, frame, env)?);
             }
-            env.routine(name, &values)
+            env.call_user_function(name, &values)
         }
         Expr::UserVariable { name, assign: None } => Ok(env.user_variable(name)),
         Expr::UserVariable {
@@ -338,7 +346,7 @@ fn or(a: Option<bool>, b: Option<bool>) -> Option<bool> {
 }
 
 /// The outcome of a comparison; `None` is NULL.
-pub fn compared(op: Compare, by: Comparison, left: &Value, right: &Value) -> Option<bool> {
+pub fn eval_comparison(op: Compare, by: Comparison, left: &Value, right: &Value) -> Option<bool> {
     if left.is_null() || right.is_null() {
         let both = left.is_null() && right.is_null();
         return match op {
@@ -347,10 +355,10 @@ pub fn compared(op: Compare, by: Comparison, left: &Value, right: &Value) -> Opt
             _ => None,
         };
     }
-    Some(holds(op, compare(by, left, right)))
+    Some(satisfies(op, compare(by, left, right)))
 }
 
-fn holds(op: Compare, ordering: Ordering) -> bool {
+fn satisfies(op: Compare, ordering: Ordering) -> bool {
     match op {
         Compare::Eq | Compare::Is => ordering == Ordering::Equal,
         Compare::Ne | Compare::IsNot => ordering != Ordering::Equal,
@@ -374,22 +382,22 @@ fn compare_rows<E: Env>(
     if matches!(op, Compare::Is | Compare::IsNot) {
         let same = pairs
             .iter()
-            .all(|(l, r, by)| compared(Compare::Is, *by, l, r) == Some(true));
+            .all(|(l, r, by)| eval_comparison(Compare::Is, *by, l, r) == Some(true));
         return Ok(bool_value(Some(same == (op == Compare::Is))));
     }
     if matches!(op, Compare::Eq | Compare::Ne) {
         // Not `try_fold`: an unknown part does not end it, a later one may still be false.
         let mut equal = Some(true);
         for (l, r, by) in &pairs {
-            equal = and(equal, compared(Compare::Eq, *by, l, r));
+            equal = and(equal, eval_comparison(Compare::Eq, *by, l, r));
         }
         return Ok(negate(equal, op == Compare::Ne));
     }
     for (left, right, by) in &pairs {
-        match compared(Compare::Eq, *by, left, right) {
+        match eval_comparison(Compare::Eq, *by, left, right) {
             None => return Ok(Value::Null),
             Some(true) => {}
-            Some(false) => return Ok(bool_value(compared(op, *by, left, right))),
+            Some(false) => return Ok(bool_value(eval_comparison(op, *by, left, right))),
         }
     }
     Ok(bool_value(Some(matches!(op, Compare::Le | Compare::Ge))))
@@ -411,14 +419,14 @@ fn in_row_list<E: Env>(
         let mut equal = Some(true);
         for (value, (field, by)) in values.iter().zip(item) {
             let field = eval(field, frame, env)?;
-            equal = and(equal, compared(Compare::Eq, *by, value, &field));
+            equal = and(equal, eval_comparison(Compare::Eq, *by, value, &field));
         }
         found = or(found, equal);
     }
     Ok(negate(found, negated))
 }
 
-fn any_of_rows<E: Env>(
+fn eval_quantified<E: Env>(
     op: Compare,
     all: bool,
     left: &[(Expr, Comparison)],
@@ -435,7 +443,7 @@ fn any_of_rows<E: Env>(
     for row in rows.iter() {
         let mut this = Some(true);
         for ((value, by), other) in values.iter().zip(row.iter()) {
-            this = and(this, compared(op, *by, value, other));
+            this = and(this, eval_comparison(op, *by, value, other));
         }
         result = match all {
             true => and(result, this),

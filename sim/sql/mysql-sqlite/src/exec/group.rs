@@ -6,19 +6,19 @@ use rowlock_model::{Dialect, Value};
 use rust_decimal::Decimal;
 
 use super::Executor;
-use super::join::Ask;
+use super::join::ReadRequest;
 use super::select::compare_key;
-use crate::exec::eval::{Frame, eval, test};
-use crate::exec::storage::{Choice, Stop, Storage};
-use crate::plan::expr::{Aggregate, AggregateKind, Numbers};
+use crate::exec::eval::{Frame, eval, eval_predicate};
+use crate::exec::storage::{AccessPlan, Stop, Storage};
+use crate::plan::expr::{Aggregate, AggregateKind, Arithmetic};
 use crate::plan::query::{Grouping, Representative, SortBy};
 use crate::value::{
-    as_decimal, as_float, compare, mysql_text, number_of_text, round_decimal, sqlite_text,
+    as_decimal, as_float, compare, mysql_text, parse_numeric_prefix, round_decimal, sqlite_text,
 };
 
 /// One row as an aggregate saw it.
 #[derive(Clone, Debug)]
-pub(super) struct Sample {
+pub(super) struct AggregateInput {
     args: Vec<Value>,
     order: Vec<Value>,
 }
@@ -30,9 +30,9 @@ struct Group {
     /// How many of the keys it is for: the others are summed over (`WITH ROLLUP`).
     level: usize,
     /// For each aggregate, the rows that it counts.
-    samples: Vec<Vec<Sample>>,
+    inputs: Vec<Vec<AggregateInput>>,
     /// For each row of the group, the values of columns that stand for it.
-    firsts: Vec<Vec<Value>>,
+    bare_values: Vec<Vec<Value>>,
 }
 
 impl<'e, S: Storage> Executor<'e, S> {
@@ -40,26 +40,26 @@ impl<'e, S: Storage> Executor<'e, S> {
     pub(super) fn groups(
         &mut self,
         grouping: &Grouping,
-        ask: &Ask<'_>,
-        choice: &Choice,
+        request: &ReadRequest<'_>,
+        choice: &AccessPlan,
         outer: Option<&Frame<'_>>,
     ) -> Result<Vec<Vec<Value>>, Stop> {
         let new_group = |keys| Group {
             keys,
             level: grouping.keys.len(),
-            samples: vec![Vec::new(); grouping.aggregates.len()],
-            firsts: Vec::new(),
+            inputs: vec![Vec::new(); grouping.aggregates.len()],
+            bare_values: Vec::new(),
         };
         let mut groups: Vec<Group> = Vec::new();
-        if !grouping.explicit {
+        if !grouping.has_group_by {
             groups.push(new_group(Vec::new()));
         }
         // Rows come in the order of the only aggregate: its value is the first.
-        let first_only = !ask.order.is_empty() && choice.sorted;
-        self.join(ask, choice, outer, &mut |executor, current| {
+        let first_only = !request.order.is_empty() && choice.sorted;
+        self.join(request, choice, outer, &mut |executor, current| {
             let frame = Frame {
-                with: ask.with,
-                ..Frame::of_rows(&current.tuples, outer)
+                with: request.with,
+                ..Frame::from_rows(&current.tuples, outer)
             };
             let mut keys = Vec::new();
             for (key, _) in &grouping.keys {
@@ -71,23 +71,23 @@ impl<'e, S: Storage> Executor<'e, S> {
                     .zip(&grouping.keys)
                     .all(|((a, b), (_, by))| compare(*by, a, b) == Ordering::Equal)
             };
-            let place = groups.iter().position(same).unwrap_or_else(|| {
+            let index = groups.iter().position(same).unwrap_or_else(|| {
                 groups.push(new_group(keys.clone()));
                 groups.len() - 1
             });
-            let mut firsts = Vec::new();
+            let mut bare_values = Vec::new();
             for (i, aggregate) in grouping.aggregates.iter().enumerate() {
                 if aggregate.kind == AggregateKind::First {
-                    firsts.push(eval(&aggregate.args[0], &frame, executor)?);
+                    bare_values.push(eval(&aggregate.args[0], &frame, executor)?);
                     continue;
                 }
-                firsts.push(Value::Null);
-                if let Some(sample) = executor.sample(aggregate, &frame)? {
-                    groups[place].samples[i].push(sample);
+                bare_values.push(Value::Null);
+                if let Some(sample) = executor.aggregate_input(aggregate, &frame)? {
+                    groups[index].inputs[i].push(sample);
                 }
             }
-            groups[place].firsts.push(firsts);
-            Ok(!first_only || groups[place].samples[0].is_empty())
+            groups[index].bare_values.push(bare_values);
+            Ok(!first_only || groups[index].inputs[0].is_empty())
         })?;
         if self.dialect != Dialect::MySql || grouping.rollup {
             // SQLite and MariaDB sort to group; MySQL keeps the order of first rows, unless it sums over groups.
@@ -100,22 +100,22 @@ impl<'e, S: Storage> Executor<'e, S> {
             });
         }
         if grouping.rollup {
-            groups = with_sums(groups, grouping, self.dialect);
+            groups = add_rollup_groups(groups, grouping, self.dialect);
         }
         Ok(groups
             .into_iter()
-            .map(|group| self.finished(group, grouping))
+            .map(|group| self.finalize_group(group, grouping))
             .collect())
     }
 
     /// What an aggregate keeps of a row; `None` if the row does not count.
-    pub(super) fn sample(
+    pub(super) fn aggregate_input(
         &mut self,
         aggregate: &Aggregate,
         frame: &Frame<'_>,
-    ) -> Result<Option<Sample>, Stop> {
+    ) -> Result<Option<AggregateInput>, Stop> {
         if let Some(filter) = &aggregate.filter
-            && !test(filter, frame, self)?
+            && !eval_predicate(filter, frame, self)?
         {
             return Ok(None);
         }
@@ -133,27 +133,27 @@ impl<'e, S: Storage> Executor<'e, S> {
                 order.push(eval(by, frame, self)?);
             }
         }
-        Ok(Some(Sample { args, order }))
+        Ok(Some(AggregateInput { args, order }))
     }
 
-    fn finished(&self, group: Group, grouping: &Grouping) -> Vec<Value> {
+    fn finalize_group(&self, group: Group, grouping: &Grouping) -> Vec<Value> {
         let mut values = group.keys;
         let mut results: Vec<Value> = Vec::new();
         for (i, aggregate) in grouping.aggregates.iter().enumerate() {
-            results.push(self.aggregate(aggregate, group.samples[i].clone()));
+            results.push(self.aggregate(aggregate, group.inputs[i].clone()));
         }
         let row = match grouping.representative {
-            Representative::First => group.firsts.first(),
-            Representative::Last => group.firsts.last(),
-            Representative::Extreme(i) => {
+            Representative::First => group.bare_values.first(),
+            Representative::Last => group.bare_values.last(),
+            Representative::MinMax(i) => {
                 let aggregate = &grouping.aggregates[i];
-                let at = group.samples[i]
+                let at = group.inputs[i]
                     .iter()
                     .position(|s| compare(aggregate.by, &s.args[0], &results[i]).is_eq());
                 // Rows whose value is NULL are not sampled; they come into play only if all are.
                 match at {
-                    Some(at) => self.row_of_sample(&group.firsts, &group.samples[i], at),
-                    None => group.firsts.last(),
+                    Some(at) => self.row_for_input(&group.bare_values, &group.inputs[i], at),
+                    None => group.bare_values.last(),
                 }
             }
         };
@@ -174,24 +174,28 @@ impl<'e, S: Storage> Executor<'e, S> {
     }
 
     /// The row that gave a sample: as many rows as samples unless NULLs were left out.
-    fn row_of_sample<'g>(
+    fn row_for_input<'g>(
         &self,
-        firsts: &'g [Vec<Value>],
-        samples: &[Sample],
+        bare_values: &'g [Vec<Value>],
+        inputs: &[AggregateInput],
         at: usize,
     ) -> Option<&'g Vec<Value>> {
-        match firsts.len() == samples.len() {
-            true => firsts.get(at),
-            false => firsts.get(firsts.len() - samples.len() + at),
+        match bare_values.len() == inputs.len() {
+            true => bare_values.get(at),
+            false => bare_values.get(bare_values.len() - inputs.len() + at),
         }
     }
 
     /// The value of an aggregate over what it counts.
-    pub(super) fn aggregate(&self, aggregate: &Aggregate, mut samples: Vec<Sample>) -> Value {
+    pub(super) fn aggregate(
+        &self,
+        aggregate: &Aggregate,
+        mut inputs: Vec<AggregateInput>,
+    ) -> Value {
         if aggregate.distinct {
-            let mut kept: Vec<Sample> = Vec::new();
-            for sample in samples {
-                let same = |other: &Sample| {
+            let mut kept: Vec<AggregateInput> = Vec::new();
+            for sample in inputs {
+                let same = |other: &AggregateInput| {
                     let mut pairs = other.args.iter().zip(&sample.args);
                     pairs.all(|(a, b)| compare(aggregate.by, a, b).is_eq())
                 };
@@ -199,52 +203,53 @@ impl<'e, S: Storage> Executor<'e, S> {
                     kept.push(sample);
                 }
             }
-            samples = kept;
+            inputs = kept;
         }
         if !aggregate.order.is_empty() {
-            samples.sort_by(|a, b| {
+            inputs.sort_by(|a, b| {
                 let keys = aggregate.order.iter().zip(a.order.iter().zip(&b.order));
                 keys.map(|(key, (a, b))| compare_key(key, a, b))
                     .find(|ordering| *ordering != Ordering::Equal)
                     .unwrap_or(Ordering::Equal)
             });
         }
-        let first = |sample: &Sample| sample.args[0].clone();
+        let first = |sample: &AggregateInput| sample.args[0].clone();
         match aggregate.kind {
-            AggregateKind::Count => Value::Int(samples.len() as i64),
-            AggregateKind::Total => Value::Float(
-                samples
-                    .iter()
-                    .fold(0.0, |sum, s| sum + as_float(&s.args[0])),
-            ),
-            AggregateKind::Sum => self.sum(aggregate.numbers, &samples),
-            AggregateKind::Avg => average(aggregate.numbers, &samples),
-            AggregateKind::Variance { sample, root } => {
-                let variance = variance(&samples, sample);
+            AggregateKind::Count => Value::Int(inputs.len() as i64),
+            AggregateKind::Total => {
+                Value::Float(inputs.iter().fold(0.0, |sum, s| sum + as_float(&s.args[0])))
+            }
+            AggregateKind::Sum => self.sum(aggregate.arithmetic, &inputs),
+            AggregateKind::Avg => average(aggregate.arithmetic, &inputs),
+            AggregateKind::Variance {
+                sample,
+                stddev: root,
+            } => {
+                let variance = variance(&inputs, sample);
                 variance.map_or(Value::Null, |v| {
                     Value::Float(if root { v.sqrt() } else { v })
                 })
             }
-            AggregateKind::Min => extreme(&samples, aggregate, Ordering::Less),
-            AggregateKind::Max => extreme(&samples, aggregate, Ordering::Greater),
-            AggregateKind::First => samples.first().map_or(Value::Null, first),
+            AggregateKind::Min => min_or_max(&inputs, aggregate, Ordering::Less),
+            AggregateKind::Max => min_or_max(&inputs, aggregate, Ordering::Greater),
+            AggregateKind::First => inputs.first().map_or(Value::Null, first),
             // It is known of the group, not of its rows.
             AggregateKind::Grouping => Value::Null,
-            AggregateKind::GroupConcat => self.concat(&samples),
+            AggregateKind::GroupConcat => self.concat(&inputs),
         }
     }
 
-    fn sum(&self, numbers: Numbers, samples: &[Sample]) -> Value {
-        if samples.is_empty() {
+    fn sum(&self, arithmetic: Arithmetic, inputs: &[AggregateInput]) -> Value {
+        if inputs.is_empty() {
             return Value::Null;
         }
-        let values = samples.iter().map(|sample| &sample.args[0]);
-        match numbers {
-            Numbers::Dynamic => {
+        let values = inputs.iter().map(|sample| &sample.args[0]);
+        match arithmetic {
+            Arithmetic::Dynamic => {
                 let ints: Option<i64> = values.clone().try_fold(0_i64, |sum, value| match value {
                     Value::Int(i) => sum.checked_add(*i),
                     // A text that is an integer counts as one.
-                    Value::Text(text) => match number_of_text(text) {
+                    Value::Text(text) => match parse_numeric_prefix(text) {
                         (Value::Int(i), true) => sum.checked_add(i),
                         _ => None,
                     },
@@ -255,25 +260,25 @@ impl<'e, S: Storage> Executor<'e, S> {
                     None => Value::Float(values.map(as_float).sum()),
                 }
             }
-            Numbers::Double => Value::Float(values.map(as_float).sum()),
-            Numbers::Decimal { scale } => {
+            Arithmetic::Double => Value::Float(values.map(as_float).sum()),
+            Arithmetic::Decimal { scale } => {
                 let sum: Decimal = values.map(as_decimal).sum();
                 Value::Decimal(round_decimal(sum, scale))
             }
-            Numbers::Int | Numbers::Unsigned => {
+            Arithmetic::Int | Arithmetic::Unsigned => {
                 let sum: Decimal = values.map(as_decimal).sum();
                 Value::Decimal(round_decimal(sum, 0))
             }
         }
     }
 
-    fn concat(&self, samples: &[Sample]) -> Value {
+    fn concat(&self, inputs: &[AggregateInput]) -> Value {
         let text = |value: &Value| match self.dialect {
             Dialect::Sqlite => sqlite_text(value),
             _ => mysql_text(value),
         };
         let mut out = String::new();
-        for (i, sample) in samples.iter().enumerate() {
+        for (i, sample) in inputs.iter().enumerate() {
             if i > 0
                 && let Some(separator) = sample.args.get(1)
             {
@@ -281,7 +286,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
             out.push_str(&text(&sample.args[0]));
         }
-        match samples.is_empty() {
+        match inputs.is_empty() {
             true => Value::Null,
             false => Value::text(out),
         }
@@ -289,7 +294,7 @@ impl<'e, S: Storage> Executor<'e, S> {
 }
 
 /// `WITH ROLLUP`: behind the groups that share their first keys, one for all of their rows.
-fn with_sums(groups: Vec<Group>, grouping: &Grouping, dialect: Dialect) -> Vec<Group> {
+fn add_rollup_groups(groups: Vec<Group>, grouping: &Grouping, dialect: Dialect) -> Vec<Group> {
     let count = grouping.keys.len();
     let mut all = Vec::new();
     // For each number of first keys, the rows since it changed.
@@ -312,10 +317,10 @@ fn with_sums(groups: Vec<Group>, grouping: &Grouping, dialect: Dialect) -> Vec<G
         for (level, sum) in open.iter_mut().enumerate() {
             match sum {
                 Some(sum) => {
-                    for (samples, more) in sum.samples.iter_mut().zip(&group.samples) {
-                        samples.extend(more.iter().cloned());
+                    for (inputs, more) in sum.inputs.iter_mut().zip(&group.inputs) {
+                        inputs.extend(more.iter().cloned());
                     }
-                    sum.firsts.extend(group.firsts.iter().cloned());
+                    sum.bare_values.extend(group.bare_values.iter().cloned());
                 }
                 None => {
                     let mut keys = group.keys.clone();
@@ -338,31 +343,31 @@ fn with_sums(groups: Vec<Group>, grouping: &Grouping, dialect: Dialect) -> Vec<G
         all.push(Group {
             keys: vec![Value::Null; count],
             level: 0,
-            samples: vec![Vec::new(); grouping.aggregates.len()],
-            firsts: Vec::new(),
+            inputs: vec![Vec::new(); grouping.aggregates.len()],
+            bare_values: Vec::new(),
         });
     }
     all
 }
 
-fn average(numbers: Numbers, samples: &[Sample]) -> Value {
-    if samples.is_empty() {
+fn average(arithmetic: Arithmetic, inputs: &[AggregateInput]) -> Value {
+    if inputs.is_empty() {
         return Value::Null;
     }
-    let values = samples.iter().map(|sample| &sample.args[0]);
-    match numbers {
-        Numbers::Decimal { scale } => {
+    let values = inputs.iter().map(|sample| &sample.args[0]);
+    match arithmetic {
+        Arithmetic::Decimal { scale } => {
             let sum: Decimal = values.map(as_decimal).sum();
-            Value::Decimal(round_decimal(sum / Decimal::from(samples.len()), scale))
+            Value::Decimal(round_decimal(sum / Decimal::from(inputs.len()), scale))
         }
-        _ => Value::Float(values.map(as_float).sum::<f64>() / samples.len() as f64),
+        _ => Value::Float(values.map(as_float).sum::<f64>() / inputs.len() as f64),
     }
 }
 
 /// By Welford's recurrence, as the servers do.
-fn variance(samples: &[Sample], of_sample: bool) -> Option<f64> {
+fn variance(inputs: &[AggregateInput], of_sample: bool) -> Option<f64> {
     let (mut count, mut mean, mut squares) = (0.0, 0.0, 0.0);
-    for sample in samples {
+    for sample in inputs {
         let value = as_float(&sample.args[0]);
         count += 1.0;
         let before = mean;
@@ -373,11 +378,11 @@ fn variance(samples: &[Sample], of_sample: bool) -> Option<f64> {
     (divisor > 0.0).then(|| squares / divisor)
 }
 
-fn extreme(samples: &[Sample], aggregate: &Aggregate, wanted: Ordering) -> Value {
+fn min_or_max(inputs: &[AggregateInput], aggregate: &Aggregate, direction: Ordering) -> Value {
     let mut best: Option<&Value> = None;
-    for sample in samples {
+    for sample in inputs {
         let value = &sample.args[0];
-        if best.is_none_or(|best| compare(aggregate.by, value, best) == wanted) {
+        if best.is_none_or(|best| compare(aggregate.by, value, best) == direction) {
             best = Some(value);
         }
     }

@@ -2,15 +2,15 @@
 
 use rowlock_model::{Dialect, Row, Value};
 
-use super::join::tuple_of;
-use super::write::Change;
+use super::join::to_tuple;
+use super::write::RowUpdate;
 use super::{Executor, Outcome};
 use crate::catalog::ConflictAction;
 use crate::errors;
 use crate::exec::eval::{Frame, Tuple, eval};
-use crate::exec::storage::{Inserted, NewRow, Stop, Storage, StoredRow};
+use crate::exec::storage::{InsertOutcome, NewRow, Stop, Storage, StoredRow};
 use crate::plan::expr::Expr;
-use crate::plan::program::{Event, Firing};
+use crate::plan::program::{Event, TriggerTiming};
 use crate::plan::query::Cte;
 use crate::plan::{Assignment, Insert, InsertSource, Upsert};
 use crate::types::DeclaredType;
@@ -32,15 +32,15 @@ impl<'e, S: Storage> Executor<'e, S> {
                 with: &insert.with,
                 ..Frame::empty(None)
             };
-            self.around.in_write = true;
-            self.each_row(query, Some(&frame), &mut |executor, row| {
+            self.read_context.in_write = true;
+            self.for_each_row(query, Some(&frame), &mut |executor, row| {
                 number += 1;
                 let source: Vec<Expr> = row.iter().cloned().map(Expr::Const).collect();
                 executor.insert_row(insert, &source, number, &mut outcome)?;
-                executor.around.in_write = true;
+                executor.read_context.in_write = true;
                 Ok(())
             })?;
-            self.around.in_write = false;
+            self.read_context.in_write = false;
             return Ok(outcome);
         }
         for source in self.source_rows(insert)? {
@@ -68,13 +68,13 @@ impl<'e, S: Storage> Executor<'e, S> {
             .storage
             .insert(&insert.table, new, insert.or, &insert.upserts)?;
         let row = match inserted {
-            Inserted::Skipped => None,
-            Inserted::Done(row) => {
+            InsertOutcome::Skipped => None,
+            InsertOutcome::Done(row) => {
                 outcome.changed += 1;
                 outcome.matched += 1;
                 Some(row)
             }
-            Inserted::Replaced(row, deleted) => {
+            InsertOutcome::Replaced(row, deleted) => {
                 let counted = match self.dialect {
                     Dialect::Sqlite => 1,
                     _ => 1 + deleted,
@@ -83,18 +83,18 @@ impl<'e, S: Storage> Executor<'e, S> {
                 outcome.matched += counted;
                 Some(row)
             }
-            Inserted::Conflict(clause, existing) => {
+            InsertOutcome::Conflict(clause, existing) => {
                 let upsert = &insert.upserts[clause];
                 let row = self.upsert(insert, upsert, existing, tuple, number, outcome)?;
                 if let Some(row) = row {
-                    self.returned(insert.returning.as_deref(), &tuple_of(&row), outcome)?;
+                    self.append_returning(insert.returning.as_deref(), &to_tuple(&row), outcome)?;
                 }
                 return Ok(());
             }
         };
         if let Some(row) = row {
             self.fire_after(&insert.table, Event::Insert, None, Some(&row.values))?;
-            self.returned(insert.returning.as_deref(), &tuple_of(&row), outcome)?;
+            self.append_returning(insert.returning.as_deref(), &to_tuple(&row), outcome)?;
         }
         Ok(())
     }
@@ -109,9 +109,9 @@ impl<'e, S: Storage> Executor<'e, S> {
                     with: &insert.with,
                     ..Frame::empty(None)
                 };
-                self.around.in_write = true;
+                self.read_context.in_write = true;
                 let rows = self.query(query, Some(&frame), None);
-                self.around.in_write = false;
+                self.read_context.in_write = false;
                 let constants = |row: &Row| row.iter().cloned().map(Expr::Const).collect();
                 rows?.iter().map(constants).collect()
             }
@@ -133,16 +133,16 @@ impl<'e, S: Storage> Executor<'e, S> {
                 && let Some(default) = &column.default
             {
                 let value = eval(default, &Frame::empty(None), self)?;
-                values[c] = self.stored(table, c, value, strict, number)?;
+                values[c] = self.coerce_to_column(table, c, value, strict, number)?;
             }
         }
         let mut rowid = None;
         let mut given = vec![false; table.columns.len()];
         let mut columns = insert.columns.iter();
-        for (place, expr) in source.iter().enumerate() {
-            if insert.rowid == Some(place) {
+        for (position, expr) in source.iter().enumerate() {
+            if insert.rowid == Some(position) {
                 let value = self.insert_value(expr, &insert.with, &values)?;
-                rowid = self.rowid_of(&value)?;
+                rowid = self.to_rowid(&value)?;
                 continue;
             }
             let Some(&c) = columns.next() else {
@@ -150,7 +150,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             };
             if table.columns[c].generated.is_some() && !matches!(expr, Expr::Default) {
                 let name = &table.columns[c].name;
-                return Err(errors::generated(self.dialect, &table.name, name).into());
+                return Err(errors::generated_column_value(self.dialect, &table.name, name).into());
             }
             let value = match (expr, &table.columns[c].default) {
                 (Expr::Default, Some(default)) => eval(default, &Frame::empty(None), self)?,
@@ -160,28 +160,31 @@ impl<'e, S: Storage> Executor<'e, S> {
                     self.insert_value(expr, &insert.with, &values)?
                 }
             };
-            values[c] = self.stored(table, c, value, strict, number)?;
+            values[c] = self.coerce_to_column(table, c, value, strict, number)?;
         }
         if let Some(alias) = table.rowid_alias {
             if let Some(rowid) = rowid {
                 values[alias] = Value::Int(rowid);
             }
-            rowid = self.rowid_of(&values[alias])?;
+            rowid = self.to_rowid(&values[alias])?;
             if let Some(rowid) = rowid {
                 values[alias] = Value::Int(rowid);
             }
         }
         if self.dialect != Dialect::Sqlite {
-            let firing = Firing {
+            let timing = TriggerTiming {
                 before: true,
                 event: Event::Insert,
             };
-            if let Some(new) = self.storage.fire(table, firing, None, Some(&values))? {
+            if let Some(new) = self
+                .storage
+                .fire_triggers(table, timing, None, Some(&values))?
+            {
                 values = new;
             }
         }
         let or = insert.or;
-        match self.check(table, &mut values, &given, or, strict, number)? {
+        match self.check_constraints(table, &mut values, &given, or, strict, number)? {
             true => Ok(Some(NewRow { values, rowid })),
             false => Ok(None),
         }
@@ -194,16 +197,16 @@ impl<'e, S: Storage> Executor<'e, S> {
         })];
         let frame = Frame {
             with,
-            ..Frame::of_rows(&rows, None)
+            ..Frame::from_rows(&rows, None)
         };
-        self.around.in_write = true;
+        self.read_context.in_write = true;
         let value = eval(expr, &frame, self);
-        self.around.in_write = false;
+        self.read_context.in_write = false;
         value
     }
 
     /// A value for the rowid of SQLite: an integer, or NULL for a new one.
-    pub(super) fn rowid_of(&self, value: &Value) -> Result<Option<i64>, Stop> {
+    pub(super) fn to_rowid(&self, value: &Value) -> Result<Option<i64>, Stop> {
         match value {
             Value::Null => Ok(None),
             Value::Int(i) => Ok(Some(*i)),
@@ -225,26 +228,26 @@ impl<'e, S: Storage> Executor<'e, S> {
             return Ok(None);
         };
         if let Some(filter) = &upsert.filter {
-            let rows = [Some(tuple_of(&existing)), Some(new.clone())];
+            let rows = [Some(to_tuple(&existing)), Some(new.clone())];
             let frame = Frame {
                 with: &insert.with,
-                ..Frame::of_rows(&rows, None)
+                ..Frame::from_rows(&rows, None)
             };
             if truth(&eval(filter, &frame, self)?) != Some(true) {
                 return Ok(None);
             }
         }
         let assignments: Vec<&Assignment> = set.iter().collect();
-        let mut tuples = vec![Some(tuple_of(&existing)), Some(new)];
-        let change = Change {
+        let mut tuples = vec![Some(to_tuple(&existing)), Some(new)];
+        let change = RowUpdate {
             table: &insert.table,
             entry: 0,
             set: &assignments,
             or: None,
             with: &insert.with,
-            number,
+            row_number: number,
         };
-        let Some((new, changed)) = self.changed_row(&change, &mut tuples)? else {
+        let Some((new, changed)) = self.apply_assignments(&change, &mut tuples)? else {
             return Ok(None);
         };
         let mysql = self.dialect != Dialect::Sqlite;

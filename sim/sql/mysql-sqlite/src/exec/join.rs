@@ -6,25 +6,25 @@ use std::sync::Arc;
 use rowlock_model::{Row, Value};
 
 use super::Executor;
-use crate::exec::eval::{Frame, Tuple, eval, test};
-use crate::exec::storage::{Choice, Purpose, Scan, SourcePlan, Stop, Storage, StoredRow};
+use crate::exec::eval::{Frame, Tuple, eval, eval_predicate};
+use crate::exec::storage::{AccessPlan, Purpose, Scan, SourcePlan, Stop, Storage, StoredRow};
 use crate::plan::expr::Expr;
-use crate::plan::query::{Cte, From, Join, RangeKind, SortKey, Source, Wanted};
+use crate::plan::query::{Cte, From, Join, RangeKind, SortKey, Source, SubqueryKind};
 
 /// The current row of every entry.
 #[derive(Clone, Debug)]
-pub(super) struct Current<R> {
+pub(super) struct CurrentRows<R> {
     /// As expressions see them.
     pub(super) tuples: Vec<Option<Tuple>>,
     /// As the engine knows them; only of stored tables.
     pub(super) stored: Vec<Option<StoredRow<R>>>,
     /// Of each outer join: whether the present outer row has a partner.
-    found: Vec<bool>,
+    matched: Vec<bool>,
 }
 
 /// What is asked of a source.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ask<'p> {
+pub(super) struct ReadRequest<'p> {
     pub(super) source: &'p Source,
     pub(super) purposes: &'p [Purpose],
     pub(super) order: &'p [SortKey],
@@ -34,7 +34,7 @@ pub(super) struct Ask<'p> {
 
 /// One step of the loops.
 #[derive(Debug)]
-enum Step<'p> {
+enum JoinStep<'p> {
     /// Conditions without rows, before anything is read.
     Filter(Vec<&'p Expr>),
     /// For each row of the entry that passes.
@@ -46,19 +46,19 @@ enum Step<'p> {
 }
 
 /// What is done with each joined row; `false` stops.
-pub(super) type Sink<'s, 'e, S> =
-    dyn FnMut(&mut Executor<'e, S>, &mut Current<<S as Storage>::RowId>) -> Result<bool, Stop> + 's;
+pub(super) type Sink<'s, 'e, S> = dyn FnMut(&mut Executor<'e, S>, &mut CurrentRows<<S as Storage>::RowId>) -> Result<bool, Stop>
+    + 's;
 
 impl<'e, S: Storage> Executor<'e, S> {
     /// Asks the engine how a source is read.
     pub(super) fn choose(
         &mut self,
-        ask: &Ask<'_>,
+        request: &ReadRequest<'_>,
         outer: Option<&Frame<'_>>,
-    ) -> Result<Choice, Stop> {
+    ) -> Result<AccessPlan, Stop> {
         let mut constants = Vec::new();
         let frame = Frame::empty(outer);
-        for entry in &ask.source.range {
+        for entry in &request.source.range {
             let mut values = Vec::new();
             for condition in &entry.conditions {
                 values.push(match condition.constant {
@@ -69,12 +69,12 @@ impl<'e, S: Storage> Executor<'e, S> {
             constants.push(values);
         }
         self.storage.choose(&SourcePlan {
-            source: ask.source,
-            purposes: ask.purposes,
+            source: request.source,
+            purposes: request.purposes,
             constants: &constants,
-            order: ask.order,
-            limit: ask.limit,
-            around: self.around,
+            order: request.order,
+            limit: request.limit,
+            read_context: self.read_context,
         })
     }
 
@@ -85,65 +85,65 @@ impl<'e, S: Storage> Executor<'e, S> {
     /// Calls `sink` with every joined row that passes the conditions, until it says to stop.
     pub(super) fn join(
         &mut self,
-        ask: &Ask<'_>,
-        choice: &Choice,
+        request: &ReadRequest<'_>,
+        choice: &AccessPlan,
         outer: Option<&Frame<'_>>,
         sink: &mut Sink<'_, 'e, S>,
     ) -> Result<(), Stop> {
         if choice.impossible {
             return Ok(());
         }
-        let count = ask.source.range.len();
-        let mut steps = vec![Step::Filter(Vec::new())];
+        let count = request.source.range.len();
+        let mut steps = vec![JoinStep::Filter(Vec::new())];
         let mut nests = 0;
-        if let Some(from) = &ask.source.from {
+        if let Some(from) = &request.source.from {
             let mut conjuncts = Vec::new();
             plan_steps(from, choice, &mut steps, &mut conjuncts, &mut nests);
             for (expr, uses) in conjuncts {
                 attach(&mut steps, 0, expr, uses);
             }
         }
-        for conjunct in &ask.source.filter {
+        for conjunct in &request.source.filter {
             attach(&mut steps, 0, &conjunct.expr, conjunct.uses);
         }
-        let mut current = Current {
+        let mut current = CurrentRows {
             tuples: vec![None; count],
             stored: (0..count).map(|_| None).collect(),
-            found: vec![false; nests],
+            matched: vec![false; nests],
         };
-        let loops = Loops {
-            ask,
+        let context = JoinContext {
+            request,
             choice,
             outer,
             steps: &steps,
         };
-        self.step(&loops, 0, &mut current, sink).map(|_| ())
+        self.step(&context, 0, &mut current, sink).map(|_| ())
     }
 
     fn step(
         &mut self,
-        loops: &Loops<'_>,
+        context: &JoinContext<'_>,
         at: usize,
-        current: &mut Current<S::RowId>,
+        current: &mut CurrentRows<S::RowId>,
         sink: &mut Sink<'_, 'e, S>,
     ) -> Result<bool, Stop> {
-        let Some(step) = loops.steps.get(at) else {
+        let Some(step) = context.steps.get(at) else {
             return sink(self, current);
         };
         match step {
-            Step::Filter(conditions) => match self.pass(conditions, loops, current)? {
-                true => self.step(loops, at + 1, current, sink),
+            JoinStep::Filter(conditions) => match self.passes_all(conditions, context, current)? {
+                true => self.step(context, at + 1, current, sink),
                 false => Ok(true),
             },
-            Step::Scan(entry, conditions) => {
-                self.scan(loops, at, *entry, conditions, current, sink)
+            JoinStep::Scan(entry, conditions) => {
+                self.scan(context, at, *entry, conditions, current, sink)
             }
-            Step::OuterBegin(nest, end, entries) => {
-                current.found[*nest] = false;
-                if !self.step(loops, at + 1, current, sink)? {
+            JoinStep::OuterBegin(nest, end, entries) => {
+                current.matched[*nest] = false;
+                if !self.step(context, at + 1, current, sink)? {
                     return Ok(false);
                 }
-                if current.found[*nest] {
+                if current.matched[*nest] {
                     return Ok(true);
                 }
                 for entry in 0..current.tuples.len() {
@@ -152,27 +152,27 @@ impl<'e, S: Storage> Executor<'e, S> {
                         current.stored[entry] = None;
                     }
                 }
-                self.step(loops, *end, current, sink)
+                self.step(context, *end, current, sink)
             }
-            Step::OuterEnd(nest, conditions) => {
-                current.found[*nest] = true;
-                match self.pass(conditions, loops, current)? {
-                    true => self.step(loops, at + 1, current, sink),
+            JoinStep::OuterEnd(nest, conditions) => {
+                current.matched[*nest] = true;
+                match self.passes_all(conditions, context, current)? {
+                    true => self.step(context, at + 1, current, sink),
                     false => Ok(true),
                 }
             }
         }
     }
 
-    fn pass(
+    fn passes_all(
         &mut self,
         conditions: &[&Expr],
-        loops: &Loops<'_>,
-        current: &Current<S::RowId>,
+        context: &JoinContext<'_>,
+        current: &CurrentRows<S::RowId>,
     ) -> Result<bool, Stop> {
         for condition in conditions {
-            let frame = loops.frame(current);
-            if !test(condition, &frame, self)? {
+            let frame = context.frame(current);
+            if !eval_predicate(condition, &frame, self)? {
                 return Ok(false);
             }
         }
@@ -181,23 +181,23 @@ impl<'e, S: Storage> Executor<'e, S> {
 
     fn scan(
         &mut self,
-        loops: &Loops<'_>,
+        context: &JoinContext<'_>,
         at: usize,
         number: usize,
         conditions: &[&Expr],
-        current: &mut Current<S::RowId>,
+        current: &mut CurrentRows<S::RowId>,
         sink: &mut Sink<'_, 'e, S>,
     ) -> Result<bool, Stop> {
-        let entry = &loops.ask.source.range[number];
+        let entry = &context.request.source.range[number];
         let RangeKind::Table(table) = &entry.kind else {
-            let rows = self.computed_rows(loops, number, current)?;
+            let rows = self.computed_rows(context, number, current)?;
             for row in rows.iter() {
                 current.tuples[number] = Some(Tuple {
                     values: Arc::clone(row),
                     rowid: 0,
                 });
-                if self.pass(conditions, loops, current)?
-                    && !self.step(loops, at + 1, current, sink)?
+                if self.passes_all(conditions, context, current)?
+                    && !self.step(context, at + 1, current, sink)?
                 {
                     return Ok(false);
                 }
@@ -205,14 +205,14 @@ impl<'e, S: Storage> Executor<'e, S> {
             current.tuples[number] = None;
             return Ok(true);
         };
-        let access = &loops.choice.access[number];
+        let access = &context.choice.access[number];
         let mut bounds = Vec::new();
         for condition in &access.conditions {
             let condition = &entry.conditions[*condition];
-            let frame = loops.frame(current);
-            bounds.push(match &condition.subselect {
+            let frame = context.frame(current);
+            bounds.push(match &condition.subquery {
                 Some(plan) => {
-                    debug_assert_eq!(plan.wanted, Wanted::Rows);
+                    debug_assert_eq!(plan.kind, SubqueryKind::Rows);
                     let rows = crate::exec::eval::Env::subquery(self, plan, &frame)?;
                     rows.iter().map(|row| row[0].clone()).collect()
                 }
@@ -225,40 +225,53 @@ impl<'e, S: Storage> Executor<'e, S> {
             table,
             access,
             bounds,
-            purpose: loops
-                .ask
+            purpose: context
+                .request
                 .purposes
                 .get(number)
                 .copied()
                 .unwrap_or(Purpose::Read),
             lock: entry.lock,
-            around: self.around,
+            read_context: self.read_context,
         })?;
         let scanning = (at, number, conditions);
         if !self.storage.is_traced() {
-            return self.fetch(loops, scanning, &mut cursor, current, None, sink);
+            return self.fetch(context, scanning, &mut cursor, current, None, sink);
         }
-        let asked = self.asked(loops.ask, number, table, conditions, &loops.frame(current));
+        let predicate = self.capture_predicate(
+            context.request,
+            number,
+            table,
+            conditions,
+            &context.frame(current),
+        );
         let mut read = Vec::new();
-        let result = self.fetch(loops, scanning, &mut cursor, current, Some(&mut read), sink);
-        let condition = asked.condition(&self.subplans, &mut read);
-        self.storage.trace_search(&cursor, table, condition, &read);
+        let result = self.fetch(
+            context,
+            scanning,
+            &mut cursor,
+            current,
+            Some(&mut read),
+            sink,
+        );
+        let condition = predicate.into_condition(&self.subplans, &mut read);
+        self.storage.trace_scan(&cursor, table, condition, &read);
         result
     }
 
     /// Goes on with each row of an open scan that passes: of the step `at`, for the entry `number`.
     fn fetch(
         &mut self,
-        loops: &Loops<'_>,
+        context: &JoinContext<'_>,
         (at, number, conditions): (usize, usize, &[&Expr]),
         cursor: &mut S::Cursor,
-        current: &mut Current<S::RowId>,
+        current: &mut CurrentRows<S::RowId>,
         mut read: Option<&mut Vec<StoredRow<S::RowId>>>,
         sink: &mut Sink<'_, 'e, S>,
     ) -> Result<bool, Stop> {
         while let Some(candidate) = self.storage.next(cursor)? {
-            place(current, number, candidate.row);
-            if !self.pass(conditions, loops, current)? {
+            set_current_row(current, number, candidate.row);
+            if !self.passes_all(conditions, context, current)? {
                 self.storage.reject(cursor)?;
                 continue;
             }
@@ -266,8 +279,8 @@ impl<'e, S: Storage> Executor<'e, S> {
                 let Some(row) = self.storage.confirm(cursor)? else {
                     continue;
                 };
-                place(current, number, row);
-                if !self.pass(conditions, loops, current)? {
+                set_current_row(current, number, row);
+                if !self.passes_all(conditions, context, current)? {
                     self.storage.reject(cursor)?;
                     continue;
                 }
@@ -275,7 +288,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             if let Some(read) = &mut read {
                 read.extend(current.stored[number].clone());
             }
-            if !self.step(loops, at + 1, current, sink)? {
+            if !self.step(context, at + 1, current, sink)? {
                 return Ok(false);
             }
         }
@@ -287,26 +300,26 @@ impl<'e, S: Storage> Executor<'e, S> {
     /// The rows of an entry that is no stored table.
     fn computed_rows(
         &mut self,
-        loops: &Loops<'_>,
+        context: &JoinContext<'_>,
         number: usize,
-        current: &Current<S::RowId>,
+        current: &CurrentRows<S::RowId>,
     ) -> Result<Rc<[Row]>, Stop> {
-        let frame = loops.frame(current);
-        match &loops.ask.source.range[number].kind {
+        let frame = context.frame(current);
+        match &context.request.source.range[number].kind {
             RangeKind::Cte(id) => self.cte(*id, &frame),
             RangeKind::Virtual(table) => Ok(self.storage.virtual_rows(table)?.into()),
             RangeKind::Function { function, args, .. } => {
                 let args = self.values(args, &frame)?;
-                Ok(match function.of_json(&args) {
+                Ok(match function.json_rows(&args) {
                     Some(rows) => rows?,
                     None => self.storage.function_rows(*function, &args)?,
                 }
                 .into())
             }
             RangeKind::Subquery(query) => {
-                self.around.depth += 1;
+                self.read_context.depth += 1;
                 let rows = self.query(query, Some(&frame), None);
-                self.around.depth -= 1;
+                self.read_context.depth -= 1;
                 Ok(rows?.into())
             }
             RangeKind::Table(_) => unreachable!("stored tables are scanned"),
@@ -316,44 +329,44 @@ impl<'e, S: Storage> Executor<'e, S> {
 
 /// What the loops are about.
 #[derive(Debug)]
-struct Loops<'p> {
-    ask: &'p Ask<'p>,
-    choice: &'p Choice,
+struct JoinContext<'p> {
+    request: &'p ReadRequest<'p>,
+    choice: &'p AccessPlan,
     outer: Option<&'p Frame<'p>>,
-    steps: &'p [Step<'p>],
+    steps: &'p [JoinStep<'p>],
 }
 
-impl<'p> Loops<'p> {
-    fn frame<'f, R>(&'f self, current: &'f Current<R>) -> Frame<'f>
+impl<'p> JoinContext<'p> {
+    fn frame<'f, R>(&'f self, current: &'f CurrentRows<R>) -> Frame<'f>
     where
         'p: 'f,
     {
         Frame {
-            with: self.ask.with,
-            ..Frame::of_rows(&current.tuples, self.outer)
+            with: self.request.with,
+            ..Frame::from_rows(&current.tuples, self.outer)
         }
     }
 }
 
 /// The tuple of a stored row.
-pub(super) fn tuple_of<R>(row: &StoredRow<R>) -> Tuple {
+pub(super) fn to_tuple<R>(row: &StoredRow<R>) -> Tuple {
     Tuple {
         values: Arc::clone(&row.values),
         rowid: row.rowid,
     }
 }
 
-pub(super) fn place<R>(current: &mut Current<R>, entry: usize, row: StoredRow<R>) {
-    current.tuples[entry] = Some(tuple_of(&row));
+pub(super) fn set_current_row<R>(current: &mut CurrentRows<R>, entry: usize, row: StoredRow<R>) {
+    current.tuples[entry] = Some(to_tuple(&row));
     current.stored[entry] = Some(row);
 }
 
 /// The order of a part of a join: where its first entry stands in the engine's order.
-fn rank(from: &From, choice: &Choice) -> usize {
+fn rank(from: &From, choice: &AccessPlan) -> usize {
     match from {
         From::Entry(entry) => {
-            let place = choice.order.iter().position(|other| other == entry);
-            place.unwrap_or(*entry)
+            let position = choice.order.iter().position(|other| other == entry);
+            position.unwrap_or(*entry)
         }
         From::Join {
             kind: Join::Left,
@@ -367,13 +380,13 @@ fn rank(from: &From, choice: &Choice) -> usize {
 /// Appends the steps of a join; conditions of inner joins are handed up.
 fn plan_steps<'p>(
     from: &'p From,
-    choice: &Choice,
-    steps: &mut Vec<Step<'p>>,
+    choice: &AccessPlan,
+    steps: &mut Vec<JoinStep<'p>>,
     conjuncts: &mut Vec<(&'p Expr, u64)>,
     nests: &mut usize,
 ) {
     match from {
-        From::Entry(entry) => steps.push(Step::Scan(*entry, Vec::new())),
+        From::Entry(entry) => steps.push(JoinStep::Scan(*entry, Vec::new())),
         From::Join {
             kind: Join::Left,
             left,
@@ -384,7 +397,7 @@ fn plan_steps<'p>(
             let nest = *nests;
             *nests += 1;
             let begin = steps.len();
-            steps.push(Step::OuterBegin(nest, 0, 0));
+            steps.push(JoinStep::OuterBegin(nest, 0, 0));
             let mut inner = Vec::new();
             plan_steps(right, choice, steps, &mut inner, nests);
             inner.extend(on.iter().map(|c| (&c.expr, c.uses)));
@@ -392,9 +405,9 @@ fn plan_steps<'p>(
                 attach(steps, begin + 1, expr, uses);
             }
             let end = steps.len();
-            steps.push(Step::OuterEnd(nest, Vec::new()));
-            let entries = crate::bind::entries_of(right);
-            steps[begin] = Step::OuterBegin(nest, end, entries);
+            steps.push(JoinStep::OuterEnd(nest, Vec::new()));
+            let entries = crate::bind::join_entries(right);
+            steps[begin] = JoinStep::OuterBegin(nest, end, entries);
         }
         From::Join { .. } => {
             // Flatten inner joins, so that the engine's order holds between all of them.
@@ -425,34 +438,34 @@ fn flatten<'p>(from: &'p From, parts: &mut Vec<&'p From>, conjuncts: &mut Vec<(&
 }
 
 /// The entries that are bound after a step.
-fn bound_by(step: &Step<'_>) -> u64 {
+fn bound_by(step: &JoinStep<'_>) -> u64 {
     match step {
-        Step::Scan(entry, _) => 1 << entry,
-        Step::Filter(_) | Step::OuterBegin(..) | Step::OuterEnd(..) => 0,
+        JoinStep::Scan(entry, _) => 1 << entry,
+        JoinStep::Filter(_) | JoinStep::OuterBegin(..) | JoinStep::OuterEnd(..) => 0,
     }
 }
 
 /// Puts a condition at the first step from `begin` on, outside of outer joins that begin there,
 /// where everything that it reads is bound.
-fn attach<'p>(steps: &mut [Step<'p>], begin: usize, expr: &'p Expr, uses: u64) {
+fn attach<'p>(steps: &mut [JoinStep<'p>], begin: usize, expr: &'p Expr, uses: u64) {
     let mut bound: u64 = steps[..begin].iter().map(bound_by).fold(0, |a, b| a | b);
     let mut depth = 0;
     for step in &mut steps[begin..] {
         bound |= bound_by(step);
         match step {
-            Step::OuterBegin(..) => depth += 1,
-            Step::OuterEnd(..) => depth -= 1,
-            Step::Filter(_) | Step::Scan(..) => {}
+            JoinStep::OuterBegin(..) => depth += 1,
+            JoinStep::OuterEnd(..) => depth -= 1,
+            JoinStep::Filter(_) | JoinStep::Scan(..) => {}
         }
         if depth > 0 || uses & !bound != 0 {
             continue;
         }
         match step {
-            Step::Filter(list) | Step::Scan(_, list) | Step::OuterEnd(_, list) => {
+            JoinStep::Filter(list) | JoinStep::Scan(_, list) | JoinStep::OuterEnd(_, list) => {
                 list.push(expr);
                 return;
             }
-            Step::OuterBegin(..) => {}
+            JoinStep::OuterBegin(..) => {}
         }
     }
     panic!("a condition reads an entry that is not joined");

@@ -23,10 +23,10 @@ use rowlock_model::{DbError, Dialect, Row, Value};
 use rustc_hash::FxHashMap;
 
 use crate::plan::expr::{Expr, HostFunction};
-use crate::plan::query::{Cte, CteBody, CteId, Query, SubPlan, SubPlanId, Wanted};
+use crate::plan::query::{Cte, CteBody, CteId, Query, SubPlan, SubPlanId, SubqueryKind};
 use crate::plan::{Plan, PlanKind};
 use eval::{Env, Frame, eval};
-use storage::{Around, Host, Stop, Storage};
+use storage::{Host, ReadContext, Stop, Storage};
 
 /// What a statement answered, before it is put into a reply.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -52,13 +52,13 @@ pub struct Executor<'e, S: Storage> {
     subplans: FxHashMap<SubPlanId, Rc<[Row]>>,
     /// Common table expressions and derived tables of the queries that run.
     ctes: FxHashMap<CteId, Rc<[Row]>>,
-    around: Around,
+    read_context: ReadContext,
     /// See [`Outcome::found`]; of the query that ended last, which is the outermost.
     found: u64,
 }
 
 /// How many rounds a recursive common table expression may have (`cte_max_recursion_depth`).
-const ROUNDS_MAX: usize = 1_000;
+const MAX_RECURSION_DEPTH: usize = 1_000;
 
 impl<'e, S: Storage> Executor<'e, S> {
     /// An executor for one run of one statement.
@@ -68,7 +68,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             dialect,
             subplans: FxHashMap::default(),
             ctes: FxHashMap::default(),
-            around: Around::default(),
+            read_context: ReadContext::default(),
             found: 0,
         }
     }
@@ -81,7 +81,7 @@ impl<'e, S: Storage> Executor<'e, S> {
     /// # Panics
     /// If the plan changes the schema: that is the engine's.
     pub fn run(&mut self, plan: &Plan) -> Result<Outcome, Stop> {
-        for condition in &plan.early {
+        for condition in &plan.const_subqueries {
             self.subquery(condition, &Frame::empty(None))?;
         }
         match &plan.kind {
@@ -113,9 +113,9 @@ impl<'e, S: Storage> Executor<'e, S> {
     /// # Errors
     /// What the server says; waits.
     pub fn rows_to_store(&mut self, query: &Query) -> Result<Vec<Row>, Stop> {
-        self.around.in_write = true;
+        self.read_context.in_write = true;
         let rows = self.query(query, None, None);
-        self.around.in_write = false;
+        self.read_context.in_write = false;
         rows
     }
 
@@ -132,7 +132,7 @@ impl<'e, S: Storage> Executor<'e, S> {
     /// # Errors
     /// As [`value`](Self::value).
     pub fn value_in_set(&mut self, expr: &Expr) -> Result<Value, Stop> {
-        self.around.in_set = true;
+        self.read_context.in_set = true;
         self.value(expr)
     }
 
@@ -140,9 +140,9 @@ impl<'e, S: Storage> Executor<'e, S> {
     ///
     /// # Errors
     /// As [`value`](Self::value).
-    pub fn value_of_row(&mut self, expr: &Expr, row: eval::Tuple) -> Result<Value, Stop> {
+    pub fn value_for_row(&mut self, expr: &Expr, row: eval::Tuple) -> Result<Value, Stop> {
         let rows = [Some(row)];
-        eval(expr, &Frame::of_rows(&rows, None), self)
+        eval(expr, &Frame::from_rows(&rows, None), self)
     }
 
     /// The rows of a common table expression or derived table that is visible in `frame`.
@@ -150,27 +150,27 @@ impl<'e, S: Storage> Executor<'e, S> {
         if let Some(rows) = self.ctes.get(&id) {
             return Ok(Rc::clone(rows));
         }
-        let mut home = frame;
+        let mut defining_frame = frame;
         let cte = loop {
-            if let Some(cte) = home.with.iter().find(|cte| cte.id == id) {
+            if let Some(cte) = defining_frame.with.iter().find(|cte| cte.id == id) {
                 break cte;
             }
-            match home.outer {
-                Some(outer) => home = outer,
+            match defining_frame.outer {
+                Some(outer) => defining_frame = outer,
                 None => panic!("{id:?} is read outside of its query"),
             }
         };
-        self.around.depth += 1;
-        let rows = self.cte_rows(cte, home);
-        self.around.depth -= 1;
+        self.read_context.depth += 1;
+        let rows = self.cte_rows(cte, defining_frame);
+        self.read_context.depth -= 1;
         let rows: Rc<[Row]> = rows?.into();
         self.ctes.insert(id, Rc::clone(&rows));
         Ok(rows)
     }
 
-    fn cte_rows(&mut self, cte: &Cte, home: &Frame<'_>) -> Result<Vec<Row>, Stop> {
+    fn cte_rows(&mut self, cte: &Cte, defining_frame: &Frame<'_>) -> Result<Vec<Row>, Stop> {
         let (first, next, all, by) = match &cte.body {
-            CteBody::Query(query) => return self.query(query, Some(home), None),
+            CteBody::Query(query) => return self.query(query, Some(defining_frame), None),
             CteBody::Recursive {
                 first,
                 next,
@@ -178,32 +178,32 @@ impl<'e, S: Storage> Executor<'e, S> {
                 by,
             } => (first, next, *all, by),
         };
-        let mut rows = self.query(first, Some(home), None)?;
+        let mut rows = self.query(first, Some(defining_frame), None)?;
         if !all {
             rows = select::distinct_rows(rows, by);
         }
         let mut last = rows.clone();
-        let mut round = 0;
+        let mut iteration = 0;
         while !last.is_empty() {
-            round += 1;
-            if round > ROUNDS_MAX && self.dialect != Dialect::Sqlite {
+            iteration += 1;
+            if iteration > MAX_RECURSION_DEPTH && self.dialect != Dialect::Sqlite {
                 let message = "Recursive query aborted after 1001 iterations. Try increasing \
                                @@cte_max_recursion_depth to a larger value.";
                 return Err(crate::errors::mysql(3636, "HY000", message).into());
             }
-            if round > ROUNDS_MAX {
+            if iteration > MAX_RECURSION_DEPTH {
                 return Err(DbError::unsupported("this many rounds of recursion", None).into());
             }
             self.ctes.insert(cte.id, last.into());
-            let new = self.query(next, Some(home), None);
+            let new = self.query(next, Some(defining_frame), None);
             self.ctes.remove(&cte.id);
             last = new?;
             if !all {
                 let known = rows.len();
-                let mut together = rows.clone();
-                together.extend(last);
-                let together = select::distinct_rows(together, by);
-                last = together[known..].to_vec();
+                let mut combined = rows.clone();
+                combined.extend(last);
+                let combined = select::distinct_rows(combined, by);
+                last = combined[known..].to_vec();
             }
             rows.extend(last.iter().cloned());
         }
@@ -220,8 +220,8 @@ impl<S: Storage> Host for Executor<'_, S> {
         self.storage.call(function, args)
     }
 
-    fn routine(&mut self, name: &str, args: &[Value]) -> Result<Value, Stop> {
-        self.storage.routine(name, args)
+    fn call_user_function(&mut self, name: &str, args: &[Value]) -> Result<Value, Stop> {
+        self.storage.call_user_function(name, args)
     }
 
     fn user_variable(&mut self, name: &str) -> Value {
@@ -240,8 +240,8 @@ impl<S: Storage> Host for Executor<'_, S> {
         self.storage.warn(code, message);
     }
 
-    fn home(&self) -> &str {
-        self.storage.home()
+    fn database_name(&self) -> &str {
+        self.storage.database_name()
     }
 
     fn is_strict(&self) -> bool {
@@ -255,25 +255,25 @@ impl<S: Storage> Env for Executor<'_, S> {
     }
 
     fn subquery(&mut self, plan: &SubPlan, frame: &Frame<'_>) -> Result<Rc<[Row]>, Stop> {
-        if plan.once
+        if plan.uncorrelated
             && let Some(rows) = self.subplans.get(&plan.id)
         {
             return Ok(Rc::clone(rows));
         }
-        let most = match plan.wanted {
-            Wanted::Exists => Some(1),
+        let max_rows = match plan.kind {
+            SubqueryKind::Exists => Some(1),
             // A second row is an error on MySQL, not looked for by SQLite.
-            Wanted::Scalar if self.dialect == Dialect::Sqlite => Some(1),
-            Wanted::Scalar => Some(2),
-            Wanted::Rows => None,
+            SubqueryKind::Scalar if self.dialect == Dialect::Sqlite => Some(1),
+            SubqueryKind::Scalar => Some(2),
+            SubqueryKind::Rows => None,
         };
-        let before = self.around;
-        self.around.depth += 1;
-        self.around.in_write |= plan.in_write;
-        let rows = self.query(&plan.query, Some(frame), most);
-        self.around = before;
+        let before = self.read_context;
+        self.read_context.depth += 1;
+        self.read_context.in_write |= plan.in_write;
+        let rows = self.query(&plan.query, Some(frame), max_rows);
+        self.read_context = before;
         let rows: Rc<[Row]> = rows?.into();
-        if plan.once {
+        if plan.uncorrelated {
             self.subplans.insert(plan.id, Rc::clone(&rows));
         }
         Ok(rows)

@@ -7,10 +7,10 @@ use rowlock_model::{DbError, Dialect, Row, Value};
 
 use super::Executor;
 use super::filesort;
-use super::join::Ask;
+use super::join::ReadRequest;
 use super::semijoin;
-use crate::exec::eval::{Frame, eval, test};
-use crate::exec::storage::{Choice, Purpose, Stop, Storage, Ties};
+use crate::exec::eval::{Frame, eval, eval_predicate};
+use crate::exec::storage::{AccessPlan, Purpose, Stop, Storage, TieOrder};
 use crate::plan::expr::{AggregateKind, Comparison, Expr};
 use crate::plan::query::{Body, KeyOp, Query, RangeKind, Select, SetOp, SortBy, SortKey};
 use crate::value::{as_int_rounded, compare};
@@ -24,7 +24,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         &mut self,
         query: &Query,
         outer: Option<&Frame<'_>>,
-        most: Option<u64>,
+        max_rows: Option<u64>,
     ) -> Result<Vec<Row>, Stop> {
         for cte in &query.with {
             self.ctes.remove(&cte.id);
@@ -34,20 +34,20 @@ impl<'e, S: Storage> Executor<'e, S> {
             ..Frame::empty(outer)
         };
         let offset = match &query.offset {
-            Some(offset) => self.count(offset, &frame)?.unwrap_or(0),
+            Some(offset) => self.eval_limit(offset, &frame)?.unwrap_or(0),
             None => 0,
         };
         let limit = match &query.limit {
-            Some(limit) => self.count(limit, &frame)?,
+            Some(limit) => self.eval_limit(limit, &frame)?,
             None => None,
         };
-        let limit = match (limit, most) {
-            (Some(limit), Some(most)) => Some(limit.min(most)),
-            (limit, most) => limit.or(most),
+        let limit = match (limit, max_rows) {
+            (Some(limit), Some(max_rows)) => Some(limit.min(max_rows)),
+            (limit, max_rows) => limit.or(max_rows),
         };
         let wanted = limit.map(|limit| limit.saturating_add(offset));
-        let wanted = wanted.filter(|_| !query.counts_all);
-        if !query.counts_all && limit == Some(0) {
+        let wanted = wanted.filter(|_| !query.calc_found_rows);
+        if !query.calc_found_rows && limit == Some(0) {
             self.found = 0;
             return Ok(Vec::new());
         }
@@ -58,7 +58,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 for row in rows {
                     out.push(self.values(row, &frame)?);
                 }
-                self.sorted(out, &query.sort)
+                self.sort_rows(out, &query.sort)
             }
             Body::Set {
                 op,
@@ -69,16 +69,16 @@ impl<'e, S: Storage> Executor<'e, S> {
             } => {
                 let left = self.query(left, Some(&frame), None)?;
                 let right = self.query(right, Some(&frame), None)?;
-                let rows = combine(*op, *all, by, left, right, self.dialect);
+                let rows = apply_set_op(*op, *all, by, left, right, self.dialect);
                 let rows = rows.into_iter().map(|row| row.to_vec()).collect();
-                self.sorted(rows, &query.sort)
+                self.sort_rows(rows, &query.sort)
             }
         };
         let all = rows.len() as u64;
         let sets = matches!(query.body, Body::Set { .. }) && self.dialect == Dialect::MariaDb;
         self.found = match limit {
             // MariaDB has collected all rows of a set operation.
-            Some(limit) if !query.counts_all && !sets => all.min(limit.saturating_add(offset)),
+            Some(limit) if !query.calc_found_rows && !sets => all.min(limit.saturating_add(offset)),
             _ => all,
         };
         let offset = usize::try_from(offset).unwrap_or(usize::MAX);
@@ -97,7 +97,7 @@ impl<'e, S: Storage> Executor<'e, S> {
     }
 
     /// Calls `sink` with each row of a query, as soon as it is read where nothing stands between.
-    pub(super) fn each_row(
+    pub(super) fn for_each_row(
         &mut self,
         query: &Query,
         outer: Option<&Frame<'_>>,
@@ -105,7 +105,9 @@ impl<'e, S: Storage> Executor<'e, S> {
     ) -> Result<(), Stop> {
         let select = match &query.body {
             Body::Select(select) => select,
-            Body::Values(_) | Body::Set { .. } => return self.each_collected(query, outer, sink),
+            Body::Values(_) | Body::Set { .. } => {
+                return self.for_each_buffered_row(query, outer, sink);
+            }
         };
         let plain = select.grouping.is_none()
             && select.windows.is_empty()
@@ -115,24 +117,24 @@ impl<'e, S: Storage> Executor<'e, S> {
             && query.offset.is_none()
             && query.with.is_empty()
             && select.source.from.is_some()
-            && !semijoin::is_hashed(select, self.dialect);
+            && !semijoin::uses_hash_semijoin(select, self.dialect);
         if !plain {
-            return self.each_collected(query, outer, sink);
+            return self.for_each_buffered_row(query, outer, sink);
         }
         let purposes = vec![Purpose::Read; select.source.range.len()];
-        let ask = Ask {
+        let request = ReadRequest {
             source: &select.source,
             purposes: &purposes,
             order: &[],
             limit: None,
             with: &query.with,
         };
-        let choice = self.choose(&ask, outer)?;
+        let choice = self.choose(&request, outer)?;
         let width = query.columns.len();
-        self.join(&ask, &choice, outer, &mut |executor, current| {
+        self.join(&request, &choice, outer, &mut |executor, current| {
             let frame = Frame {
                 with: &query.with,
-                ..Frame::of_rows(&current.tuples, outer)
+                ..Frame::from_rows(&current.tuples, outer)
             };
             let mut row = executor.values(&select.targets, &frame)?;
             row.truncate(width);
@@ -141,7 +143,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         })
     }
 
-    fn each_collected(
+    fn for_each_buffered_row(
         &mut self,
         query: &Query,
         outer: Option<&Frame<'_>>,
@@ -154,7 +156,11 @@ impl<'e, S: Storage> Executor<'e, S> {
     }
 
     /// The value of `LIMIT` or `OFFSET`; `None` is no limit.
-    pub(super) fn count(&mut self, expr: &Expr, frame: &Frame<'_>) -> Result<Option<u64>, Stop> {
+    pub(super) fn eval_limit(
+        &mut self,
+        expr: &Expr,
+        frame: &Frame<'_>,
+    ) -> Result<Option<u64>, Stop> {
         let value = eval(expr, frame, self)?;
         let sqlite = self.dialect == Dialect::Sqlite;
         match &value {
@@ -165,7 +171,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 Err(_) => Err(DbError::unsupported("a negative limit", None).into()),
             },
             other if sqlite => {
-                match crate::value::number_of_text(&crate::value::sqlite_text(other)) {
+                match crate::value::parse_numeric_prefix(&crate::value::sqlite_text(other)) {
                     (Value::Int(i), true) => Ok(u64::try_from(i).ok()),
                     _ => Err(crate::errors::sqlite(20, "datatype mismatch").into()),
                 }
@@ -174,7 +180,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         }
     }
 
-    fn sorted(&self, mut rows: Vec<Targets>, sort: &[SortKey]) -> Vec<Targets> {
+    fn sort_rows(&self, mut rows: Vec<Targets>, sort: &[SortKey]) -> Vec<Targets> {
         if !sort.is_empty() {
             rows.sort_by(|a, b| compare_targets(sort, a, b));
         }
@@ -189,30 +195,35 @@ impl<'e, S: Storage> Executor<'e, S> {
         wanted: Option<u64>,
     ) -> Result<Vec<Targets>, Stop> {
         let plain = select.grouping.is_none() && select.windows.is_empty();
-        let streams =
-            plain && select.distinct.is_none() && !semijoin::is_hashed(select, self.dialect);
+        let streams = plain
+            && select.distinct.is_none()
+            && !semijoin::uses_hash_semijoin(select, self.dialect);
         // The engine may deliver the order itself only if nothing stands between.
         let order: Vec<SortKey> = match streams {
-            true => query.sort.iter().map(|key| resolved(key, select)).collect(),
+            true => query
+                .sort
+                .iter()
+                .map(|key| resolve_sort_key(key, select))
+                .collect(),
             false => Vec::new(),
         };
         // The smallest or largest value of an index is found at its end.
-        let extreme = self.extreme(select);
-        let order = extreme.clone().map_or(order, |key| vec![key]);
+        let min_max_key = self.min_max_sort_key(select);
+        let order = min_max_key.clone().map_or(order, |key| vec![key]);
         let purposes = vec![Purpose::Read; select.source.range.len()];
-        let ask = Ask {
+        let request = ReadRequest {
             source: &select.source,
             purposes: &purposes,
             order: &order,
-            limit: match extreme {
+            limit: match min_max_key {
                 Some(_) => Some(1),
                 None => wanted.filter(|_| streams),
             },
             with: &query.with,
         };
         let choice = match select.source.from {
-            Some(_) => self.choose(&ask, outer)?,
-            None => Choice {
+            Some(_) => self.choose(&request, outer)?,
+            None => AccessPlan {
                 order: Vec::new(),
                 access: Vec::new(),
                 sorted: true,
@@ -221,25 +232,27 @@ impl<'e, S: Storage> Executor<'e, S> {
         };
         let sorted = query.sort.is_empty() || (streams && choice.sorted);
         if !plain {
-            let rows = self.grouped(select, query, &ask, &choice, outer)?;
+            let rows = self.grouped_rows(select, query, &request, &choice, outer)?;
             let rows = self.distinct(rows, select);
-            return Ok(self.sorted(rows, &query.sort));
+            return Ok(self.sort_rows(rows, &query.sort));
         }
         let stop_at = wanted.filter(|_| sorted && select.distinct.is_none());
         let queue = match (&select.source.range[..], wanted) {
             ([entry], Some(limit)) if streams && !sorted => match &entry.kind {
-                RangeKind::Table(table) => Some((self.storage.ties(), Arc::clone(table), limit)),
+                RangeKind::Table(table) => {
+                    Some((self.storage.tie_order(), Arc::clone(table), limit))
+                }
                 _ => None,
             },
             _ => None,
         };
-        let queue = queue.filter(|(ties, ..)| *ties != Ties::Found);
+        let queue = queue.filter(|(ties, ..)| *ties != TieOrder::ScanOrder);
         let mut positions: Vec<Vec<u8>> = Vec::new();
         let mut rows: Vec<Targets> = Vec::new();
-        self.join(&ask, &choice, outer, &mut |executor, current| {
+        self.join(&request, &choice, outer, &mut |executor, current| {
             let frame = Frame {
                 with: &query.with,
-                ..Frame::of_rows(&current.tuples, outer)
+                ..Frame::from_rows(&current.tuples, outer)
             };
             let row = executor.values(&select.targets, &frame)?;
             rows.push(row);
@@ -257,9 +270,9 @@ impl<'e, S: Storage> Executor<'e, S> {
             let by_key = |a: &(Targets, Vec<u8>), b: &(Targets, Vec<u8>)| {
                 compare_targets(&query.sort, &a.0, &b.0)
             };
-            let mut rows = filesort::kept_by_queue(rows, limit, by_key);
+            let mut rows = filesort::top_n(rows, limit, by_key);
             rows.sort_by(|a, b| match ties {
-                Ties::QueueByPosition => by_key(a, b).then_with(|| a.1.cmp(&b.1)),
+                TieOrder::QueueByPosition => by_key(a, b).then_with(|| a.1.cmp(&b.1)),
                 _ => by_key(a, b),
             });
             return Ok(rows.into_iter().map(|(row, _)| row).collect());
@@ -267,24 +280,24 @@ impl<'e, S: Storage> Executor<'e, S> {
         let rows = self.distinct(rows, select);
         Ok(match sorted {
             true => rows,
-            false => self.sorted(rows, &query.sort),
+            false => self.sort_rows(rows, &query.sort),
         })
     }
 
     /// Groups and windows over joined rows.
-    fn grouped(
+    fn grouped_rows(
         &mut self,
         select: &Select,
         query: &Query,
-        ask: &Ask<'_>,
-        choice: &Choice,
+        request: &ReadRequest<'_>,
+        choice: &AccessPlan,
         outer: Option<&Frame<'_>>,
     ) -> Result<Vec<Targets>, Stop> {
         // What each output row is computed from: rows of the source, or the values of a group.
         let mut inputs = Vec::new();
         match &select.grouping {
             Some(grouping) => {
-                let groups = self.groups(grouping, ask, choice, outer)?;
+                let groups = self.groups(grouping, request, choice, outer)?;
                 for group in groups {
                     let frame = Frame {
                         group: &group,
@@ -292,7 +305,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                         ..Frame::empty(outer)
                     };
                     let keep = match &grouping.having {
-                        Some(having) => test(having, &frame, self)?,
+                        Some(having) => eval_predicate(having, &frame, self)?,
                         None => true,
                     };
                     if keep {
@@ -300,7 +313,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                     }
                 }
             }
-            None => self.join(ask, choice, outer, &mut |_, current| {
+            None => self.join(request, choice, outer, &mut |_, current| {
                 inputs.push((current.tuples.clone(), Vec::new()));
                 Ok(true)
             })?,
@@ -322,11 +335,11 @@ impl<'e, S: Storage> Executor<'e, S> {
 
     /// The order in which the first row has the value of the only aggregate, a `MIN` or `MAX` of a column
     /// of one table whose conditions are equalities (MySQL manual, "Aggregate Functions").
-    fn extreme(&self, select: &Select) -> Option<SortKey> {
+    fn min_max_sort_key(&self, select: &Select) -> Option<SortKey> {
         if self.dialect == Dialect::Sqlite || !select.windows.is_empty() {
             return None;
         }
-        let grouping = select.grouping.as_ref().filter(|g| !g.explicit)?;
+        let grouping = select.grouping.as_ref().filter(|g| !g.has_group_by)?;
         let [aggregate] = &grouping.aggregates[..] else {
             return None;
         };
@@ -349,7 +362,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             return None;
         };
         if let RangeKind::Table(table) = &entry.kind
-            && !self.storage.finds_extremes(table, *at as usize)
+            && !self.storage.optimizes_min_max(table, *at as usize)
         {
             return None;
         }
@@ -373,7 +386,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         };
         let mut kept: Vec<Targets> = Vec::new();
         for row in rows {
-            if !kept.iter().any(|other| same(by, other, &row)) {
+            if !kept.iter().any(|other| rows_equal(by, other, &row)) {
                 kept.push(row);
             }
         }
@@ -382,7 +395,7 @@ impl<'e, S: Storage> Executor<'e, S> {
 }
 
 /// A sort key with its target put in.
-fn resolved(key: &SortKey, select: &Select) -> SortKey {
+fn resolve_sort_key(key: &SortKey, select: &Select) -> SortKey {
     let by = match &key.by {
         SortBy::Target(target) => SortBy::Expr(select.targets[*target].clone()),
         other => other.clone(),
@@ -413,7 +426,7 @@ fn compare_targets(sort: &[SortKey], a: &[Value], b: &[Value]) -> Ordering {
     Ordering::Equal
 }
 
-fn same(by: &[Comparison], a: &[Value], b: &[Value]) -> bool {
+fn rows_equal(by: &[Comparison], a: &[Value], b: &[Value]) -> bool {
     by.iter()
         .zip(a.iter().zip(b))
         .all(|(by, (a, b))| compare(*by, a, b) == Ordering::Equal)
@@ -423,7 +436,7 @@ fn same(by: &[Comparison], a: &[Value], b: &[Value]) -> bool {
 pub(super) fn distinct_rows(rows: Vec<Row>, by: &[Comparison]) -> Vec<Row> {
     let mut kept: Vec<Row> = Vec::new();
     for row in rows {
-        if !kept.iter().any(|other| same(by, other, &row)) {
+        if !kept.iter().any(|other| rows_equal(by, other, &row)) {
             kept.push(row);
         }
     }
@@ -431,7 +444,7 @@ pub(super) fn distinct_rows(rows: Vec<Row>, by: &[Comparison]) -> Vec<Row> {
 }
 
 /// A set operation. SQLite sorts the rows of all but `UNION ALL`.
-fn combine(
+fn apply_set_op(
     op: SetOp,
     all: bool,
     by: &[Comparison],
@@ -448,7 +461,7 @@ fn combine(
             let mut others = right;
             let mut kept = Vec::new();
             for row in left {
-                let found = others.iter().position(|other| same(by, other, &row));
+                let found = others.iter().position(|other| rows_equal(by, other, &row));
                 if let Some(found) = found {
                     others.remove(found);
                 }
@@ -460,7 +473,7 @@ fn combine(
         }
         SetOp::Intersect | SetOp::Except => {
             let wanted = op == SetOp::Intersect;
-            let has = |row: &Row| right.iter().any(|other| same(by, other, row)) == wanted;
+            let has = |row: &Row| right.iter().any(|other| rows_equal(by, other, row)) == wanted;
             distinct_rows(left.into_iter().filter(has).collect(), by)
         }
     };

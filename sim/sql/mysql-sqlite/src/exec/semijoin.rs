@@ -11,19 +11,19 @@ use crate::plan::query::{Body, KeyOp, RangeKind, Select, SubPlan};
 /// Subquery Predicates with Semijoin Transformations", "Hash Join Optimization"; MySQL 9.7
 /// says `Hash antijoin` in `EXPLAIN FORMAT=TREE`). Then `ORDER BY` sorts, and every candidate is read,
 /// and locked, before the first row is returned. MariaDB runs the sub-select for each row.
-pub(super) fn is_hashed(select: &Select, dialect: Dialect) -> bool {
+pub(super) fn uses_hash_semijoin(select: &Select, dialect: Dialect) -> bool {
     dialect == Dialect::MySql
         && select.source.filter.iter().any(|conjunct| {
             let expr = match &conjunct.expr {
                 Expr::Not(inner) => inner,
                 expr => expr,
             };
-            matches!(expr, Expr::Exists(plan) if hashes(plan))
+            matches!(expr, Expr::Exists(plan) if is_hash_joined(plan))
         })
 }
 
 /// Whether a sub-select is joined by a hash.
-fn hashes(plan: &SubPlan) -> bool {
+fn is_hash_joined(plan: &SubPlan) -> bool {
     let Body::Select(inner) = &plan.query.body else {
         return false;
     };

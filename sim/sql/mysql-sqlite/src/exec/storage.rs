@@ -41,10 +41,10 @@ use rowlock_model::{DbError, Row, Value};
 use crate::catalog::{ConflictAction, Table, VirtualTable};
 use crate::functions::table_function::TableFunction;
 use crate::plan::expr::HostFunction;
-use crate::plan::program::Firing;
+use crate::plan::program::TriggerTiming;
 use crate::plan::query::{LockClause, RangeEntry, SortKey, Source};
 use crate::plan::{Upsert, UpsertTarget};
-use rowlock_engine::trace::Condition;
+use rowlock_engine::trace::ScanPredicate;
 
 /// Why a statement did not go on.
 #[derive(Clone, Debug, PartialEq)]
@@ -94,7 +94,7 @@ pub enum Purpose {
 
 /// In what a source is read; decides about locks of entries without a locking clause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Around {
+pub struct ReadContext {
     /// Inside a statement that changes data: its own source, or a sub-select of it.
     pub in_write: bool,
     /// Inside `SET @x = (SELECT ..)` or another statement that is no query.
@@ -119,18 +119,18 @@ pub struct SourcePlan<'p> {
     /// `LIMIT` plus `OFFSET`, if rows beyond are not wanted and nothing but the order stands between.
     pub limit: Option<u64>,
     /// Where it stands.
-    pub around: Around,
+    pub read_context: ReadContext,
 }
 
 /// How a source is read.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Choice {
+pub struct AccessPlan {
     /// The entries in the order in which they are joined: each once. Entries on the inner side of an
     /// outer join must come after those on its outer side.
     pub order: Vec<usize>,
     /// How each entry is reached, by its number in the range table. Ignored for entries that are no
     /// stored tables.
-    pub access: Vec<Access>,
+    pub access: Vec<AccessPath>,
     /// Rows come in the order that [`SourcePlan::order`] asks for: no sort is needed, and reading may
     /// stop at the limit.
     pub sorted: bool,
@@ -140,7 +140,7 @@ pub struct Choice {
 
 /// How the rows of a stored table are reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Access {
+pub struct AccessPath {
     /// Through which index: a position in [`Table::indexes`], `None` for the rowid tree of SQLite or
     /// a hidden clustered index.
     pub index: Option<usize>,
@@ -152,22 +152,22 @@ pub struct Access {
     /// The rows are looked up in the clustered index as well; otherwise the index covers the query.
     pub lookup: bool,
     /// The order needs columns of the clustered key behind those of the index.
-    pub behind: bool,
+    pub uses_index_extension: bool,
     /// Rows are found through several indexes, each for some arms of the only condition in `conditions`
     /// ([`KeyCondition::union`](crate::plan::query::KeyCondition::union)): the index of each arm. Empty otherwise.
-    pub merged: Vec<Option<usize>>,
+    pub merge_indexes: Vec<Option<usize>>,
 }
 
-impl Access {
+impl AccessPath {
     /// Every row, in the order of the table.
-    pub fn all() -> Access {
-        Access {
+    pub fn full_scan() -> AccessPath {
+        AccessPath {
             index: None,
             conditions: Vec::new(),
             reverse: false,
             lookup: true,
-            behind: false,
-            merged: Vec::new(),
+            uses_index_extension: false,
+            merge_indexes: Vec::new(),
         }
     }
 }
@@ -182,7 +182,7 @@ pub struct Scan<'p> {
     /// Its table.
     pub table: &'p Arc<Table>,
     /// How it is reached, as [`Storage::choose`] said.
-    pub access: &'p Access,
+    pub access: &'p AccessPath,
     /// The values of the operands of each condition in [`Access::conditions`]; a NULL operand of a
     /// comparison other than [`crate::plan::query::KeyOp::Is`] matches nothing.
     pub bounds: Vec<Vec<Value>>,
@@ -191,12 +191,12 @@ pub struct Scan<'p> {
     /// The locking clause that covers it.
     pub lock: Option<LockClause>,
     /// Where it stands.
-    pub around: Around,
+    pub read_context: ReadContext,
 }
 
 /// How an inserted row went.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Inserted<R> {
+pub enum InsertOutcome<R> {
     /// It is there, with the values as stored (the automatic number filled in).
     Done(StoredRow<R>),
     /// A constraint refused it, and the action says to skip it.
@@ -230,11 +230,11 @@ pub trait Storage: Host {
     }
 
     /// A scan has ended or has to wait: what it has asked for, and the rows of those that it gave that are read.
-    fn trace_search(
+    fn trace_scan(
         &mut self,
         _: &Self::Cursor,
         _: &Table,
-        _: Condition,
+        _: ScanPredicate,
         _read: &[StoredRow<Self::RowId>],
     ) {
     }
@@ -243,7 +243,7 @@ pub trait Storage: Host {
     ///
     /// # Errors
     /// What the server says of a hint that cannot be followed.
-    fn choose(&mut self, plan: &SourcePlan<'_>) -> Result<Choice, Stop>;
+    fn choose(&mut self, plan: &SourcePlan<'_>) -> Result<AccessPlan, Stop>;
 
     /// Begins a scan.
     ///
@@ -287,7 +287,7 @@ pub trait Storage: Host {
         row: NewRow,
         or: Option<ConflictAction>,
         upserts: &[Upsert],
-    ) -> Result<Inserted<Self::RowId>, Stop>;
+    ) -> Result<InsertOutcome<Self::RowId>, Stop>;
 
     /// Gives a row new values. `changed` are the columns that were assigned, rowid changes come as
     /// `rowid`. `None` if a constraint refused and the action says to skip the row.
@@ -338,45 +338,45 @@ pub trait Storage: Host {
 
     /// A constraint with this action refused a row; gives what the statement ends with. SQLite
     /// decides by the action what is undone.
-    fn refuse(&mut self, _action: ConflictAction, error: DbError) -> Stop {
+    fn on_constraint_violation(&mut self, _action: ConflictAction, error: DbError) -> Stop {
         error.into()
     }
 
     /// Whether rows of an update or delete of `table` must all be found before the first is changed,
     /// because the change moves rows within what is scanned. `changed` are the assigned columns.
-    fn collect_first(&self, table: &Table, access: &Access, changed: &[usize]) -> bool;
+    fn must_collect_first(&self, table: &Table, access: &AccessPath, changed: &[usize]) -> bool;
 
     /// Runs the triggers of a table for a change of one row. Gives the new row as `BEFORE` triggers left it,
     /// if there are any.
     ///
     /// # Errors
     /// Those of their statements; waits.
-    fn fire(
+    fn fire_triggers(
         &mut self,
         table: &Arc<Table>,
-        firing: Firing,
+        timing: TriggerTiming,
         old: Option<&[Value]>,
         new: Option<&[Value]>,
     ) -> Result<Option<Vec<Value>>, Stop> {
-        let _ = (table, firing, old, new);
+        let _ = (table, timing, old, new);
         Ok(None)
     }
 
     /// Whether the smallest and the largest value of a column are looked up at an end of an index, if there is
     /// one for it.
-    fn finds_extremes(&self, table: &Table, column: usize) -> bool {
+    fn optimizes_min_max(&self, table: &Table, column: usize) -> bool {
         let _ = (table, column);
         true
     }
 
     /// How a query that sorts one table for the sake of a limit treats equal rows.
-    fn ties(&self) -> Ties {
-        Ties::Found
+    fn tie_order(&self) -> TieOrder {
+        TieOrder::ScanOrder
     }
 
     /// Whether an update or delete that sorts for the sake of a limit takes equal rows by
     /// [`Storage::position`].
-    fn writes_by_position(&self) -> bool {
+    fn breaks_write_ties_by_position(&self) -> bool {
         false
     }
 
@@ -388,10 +388,10 @@ pub trait Storage: Host {
 
 /// Which of equal rows a sort gives first, if only the first rows are wanted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Ties {
+pub enum TieOrder {
     /// The one that was found first.
     #[default]
-    Found,
+    ScanOrder,
     /// Those that a queue of the first rows keeps, in the order of their places in it (MariaDB 10.11).
     Queue,
     /// Those that such a queue keeps, by [`Storage::position`] (MariaDB 11.8).
@@ -416,7 +416,7 @@ pub trait Host {
     ///
     /// # Errors
     /// Those of its statements; waits.
-    fn routine(&mut self, name: &str, args: &[Value]) -> Result<Value, Stop> {
+    fn call_user_function(&mut self, name: &str, args: &[Value]) -> Result<Value, Stop> {
         let _ = args;
         Err(DbError::unsupported(format!("the stored function {name} here"), None).into())
     }
@@ -437,7 +437,7 @@ pub trait Host {
     fn warn(&mut self, code: u16, message: String);
 
     /// The name of the database that has the tables, for messages.
-    fn home(&self) -> &str {
+    fn database_name(&self) -> &str {
         "main"
     }
 

@@ -7,7 +7,7 @@ use rowlock_model::Value;
 use rust_decimal::Decimal;
 
 use super::Executor;
-use super::group::Sample;
+use super::group::AggregateInput;
 use super::select::compare_key;
 use crate::exec::eval::{Frame, Tuple, eval};
 use crate::exec::storage::{Stop, Storage};
@@ -16,14 +16,14 @@ use crate::plan::query::{Cte, SortBy, SortKey};
 use crate::value::{as_decimal, as_int_rounded, compare};
 
 /// A row that windows are computed for: rows of the source, or the values of a group.
-pub(super) type Input = (Vec<Option<Tuple>>, Vec<Value>);
+pub(super) type WindowInput = (Vec<Option<Tuple>>, Vec<Value>);
 
 impl<'e, S: Storage> Executor<'e, S> {
     /// The values of all windows, for each input.
     pub(super) fn windows(
         &mut self,
         windows: &[Window],
-        inputs: &[Input],
+        inputs: &[WindowInput],
         with: &[Cte],
         outer: Option<&Frame<'_>>,
     ) -> Result<Vec<Vec<Value>>, Stop> {
@@ -40,7 +40,7 @@ impl<'e, S: Storage> Executor<'e, S> {
     fn window(
         &mut self,
         window: &Window,
-        inputs: &[Input],
+        inputs: &[WindowInput],
         with: &[Cte],
         outer: Option<&Frame<'_>>,
     ) -> Result<Vec<Value>, Stop> {
@@ -65,7 +65,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
             let args = self.values(&window.args, &frame)?;
             let sample = match &window.kind {
-                WindowKind::Aggregate(aggregate) => self.sample(aggregate, &frame)?,
+                WindowKind::Aggregate(aggregate) => self.aggregate_input(aggregate, &frame)?,
                 _ => None,
             };
             keys.push((partition, order, args, sample));
@@ -84,24 +84,24 @@ impl<'e, S: Storage> Executor<'e, S> {
                 .find(|ordering| *ordering != Ordering::Equal)
                 .unwrap_or(Ordering::Equal)
         };
-        let mut places: Vec<usize> = (0..inputs.len()).collect();
-        places.sort_by(|a, b| same_partition(*a, *b).then_with(|| by_order(*a, *b)));
+        let mut indexes: Vec<usize> = (0..inputs.len()).collect();
+        indexes.sort_by(|a, b| same_partition(*a, *b).then_with(|| by_order(*a, *b)));
         let mut values = vec![Value::Null; inputs.len()];
         let mut begin = 0;
-        while begin < places.len() {
+        while begin < indexes.len() {
             let mut end = begin + 1;
-            while end < places.len() && same_partition(places[begin], places[end]).is_eq() {
+            while end < indexes.len() && same_partition(indexes[begin], indexes[end]).is_eq() {
                 end += 1;
             }
-            let rows = &places[begin..end];
-            let part = Part {
+            let rows = &indexes[begin..end];
+            let partition_rows = Partition {
                 rows,
                 order: &window.order,
                 keys: &keys,
             };
             let mut dense = 0;
             for (i, row) in rows.iter().enumerate() {
-                let peers = part.peers(i);
+                let peers = partition_rows.peers(i);
                 dense += i64::from(peers.start == i);
                 let args = &keys[*row].2;
                 let of_row = |at: Option<&usize>| {
@@ -109,8 +109,8 @@ impl<'e, S: Storage> Executor<'e, S> {
                     value.cloned().unwrap_or(Value::Null)
                 };
                 let shifted = |by: i64| {
-                    let place = i as i64 + by;
-                    let found = usize::try_from(place).ok().and_then(|p| rows.get(p));
+                    let index = i as i64 + by;
+                    let found = usize::try_from(index).ok().and_then(|p| rows.get(p));
                     match found {
                         Some(other) => keys[*other].2.first().cloned(),
                         None => args.get(2).cloned(),
@@ -118,14 +118,18 @@ impl<'e, S: Storage> Executor<'e, S> {
                     .unwrap_or(Value::Null)
                 };
                 let number = || args.get(1).and_then(as_int_rounded).unwrap_or(1);
-                let frame = &rows[part.frame(&window.frame, i)];
+                let frame = &rows[partition_rows.frame(&window.frame, i)];
                 values[*row] = match &window.kind {
                     WindowKind::RowNumber => Value::Int(i as i64 + 1),
                     WindowKind::Rank => Value::Int(peers.start as i64 + 1),
                     WindowKind::DenseRank => Value::Int(dense),
                     WindowKind::Ntile => {
                         let parts = args.first().and_then(as_int_rounded).unwrap_or(1);
-                        Value::Int(tile(i, rows.len(), usize::try_from(parts).unwrap_or(1)))
+                        Value::Int(ntile_bucket(
+                            i,
+                            rows.len(),
+                            usize::try_from(parts).unwrap_or(1),
+                        ))
                     }
                     WindowKind::PercentRank => Value::Float(match rows.len() {
                         1 => 0.0,
@@ -137,8 +141,8 @@ impl<'e, S: Storage> Executor<'e, S> {
                     WindowKind::FirstValue => of_row(frame.first()),
                     WindowKind::LastValue => of_row(frame.last()),
                     WindowKind::NthValue => {
-                        let place = usize::try_from(number() - 1).ok();
-                        of_row(place.and_then(|place| frame.get(place)))
+                        let index = usize::try_from(number() - 1).ok();
+                        of_row(index.and_then(|index| frame.get(index)))
                     }
                     WindowKind::Aggregate(aggregate) => {
                         let samples = frame.iter().filter_map(|r| keys[*r].3.clone());
@@ -154,56 +158,57 @@ impl<'e, S: Storage> Executor<'e, S> {
 
 /// What is known of an input: the values of its partition, of its order, of the arguments, and what an aggregate
 /// keeps of it.
-type Keys = (Vec<Value>, Vec<Value>, Vec<Value>, Option<Sample>);
+type RowKeys = (Vec<Value>, Vec<Value>, Vec<Value>, Option<AggregateInput>);
 
 /// The rows of a partition in their order.
-struct Part<'k> {
+struct Partition<'k> {
     rows: &'k [usize],
     order: &'k [SortKey],
-    keys: &'k [Keys],
+    keys: &'k [RowKeys],
 }
 
-impl Part<'_> {
+impl Partition<'_> {
     /// The rows that the order does not tell from one, with it.
-    fn peers(&self, of: usize) -> Range<usize> {
+    fn peers(&self, row: usize) -> Range<usize> {
         let is_peer = |other: &usize| {
-            let (a, b) = (&self.keys[self.rows[of]].1, &self.keys[*other].1);
+            let (a, b) = (&self.keys[self.rows[row]].1, &self.keys[*other].1);
             let mut pairs = a.iter().zip(b).zip(self.order);
             pairs.all(|((a, b), key)| compare_key(key, a, b).is_eq())
         };
-        let start = self.rows.iter().position(is_peer).unwrap_or(of);
-        let end = self.rows.iter().rposition(is_peer).unwrap_or(of) + 1;
+        let start = self.rows.iter().position(is_peer).unwrap_or(row);
+        let end = self.rows.iter().rposition(is_peer).unwrap_or(row) + 1;
         start..end
     }
 
     /// The places of the rows that the frame of a row has.
-    fn frame(&self, frame: &WindowFrame, of: usize) -> Range<usize> {
+    fn frame(&self, frame: &WindowFrame, row: usize) -> Range<usize> {
         let count = self.rows.len();
         let peers = match frame.by_rows {
-            true => of..of + 1,
-            false => self.peers(of),
+            true => row..row + 1,
+            false => self.peers(row),
         };
-        let is_far = |bound| matches!(bound, FrameBound::Before(_) | FrameBound::After(_));
+        let has_offset =
+            |bound| matches!(bound, FrameBound::Preceding(_) | FrameBound::Following(_));
         let start = match frame.start {
-            FrameBound::First => 0,
-            FrameBound::Last => count,
-            FrameBound::Before(n) if frame.by_rows => of.saturating_sub(n as usize),
-            FrameBound::After(n) if frame.by_rows => of + n as usize,
-            bound if is_far(bound) && self.value(of).is_some() => {
-                let least = distance(bound);
-                let within = |at: &usize| self.distance(of, *at).is_some_and(|d| d >= least);
+            FrameBound::UnboundedPreceding => 0,
+            FrameBound::UnboundedFollowing => count,
+            FrameBound::Preceding(n) if frame.by_rows => row.saturating_sub(n as usize),
+            FrameBound::Following(n) if frame.by_rows => row + n as usize,
+            bound if has_offset(bound) && self.sort_value(row).is_some() => {
+                let min_offset = distance(bound);
+                let within = |at: &usize| self.distance(row, *at).is_some_and(|d| d >= min_offset);
                 (0..count).find(within).unwrap_or(count)
             }
             _ => peers.start,
         };
         let end = match frame.end {
-            FrameBound::First => 0,
-            FrameBound::Last => count,
-            FrameBound::Before(n) if frame.by_rows => (of + 1).saturating_sub(n as usize),
-            FrameBound::After(n) if frame.by_rows => of + 1 + n as usize,
-            bound if is_far(bound) && self.value(of).is_some() => {
-                let most = distance(bound);
-                let within = |at: &usize| self.distance(of, *at).is_some_and(|d| d <= most);
+            FrameBound::UnboundedPreceding => 0,
+            FrameBound::UnboundedFollowing => count,
+            FrameBound::Preceding(n) if frame.by_rows => (row + 1).saturating_sub(n as usize),
+            FrameBound::Following(n) if frame.by_rows => row + 1 + n as usize,
+            bound if has_offset(bound) && self.sort_value(row).is_some() => {
+                let max_offset = distance(bound);
+                let within = |at: &usize| self.distance(row, *at).is_some_and(|d| d <= max_offset);
                 (0..count).rfind(within).map_or(0, |at| at + 1)
             }
             _ => peers.end,
@@ -213,14 +218,14 @@ impl Part<'_> {
     }
 
     /// The value of the only key of the order; `None` if it is NULL.
-    fn value(&self, at: usize) -> Option<Decimal> {
+    fn sort_value(&self, at: usize) -> Option<Decimal> {
         let value = self.keys[self.rows[at]].1.first()?;
         (!value.is_null()).then(|| as_decimal(value))
     }
 
     /// How far a row is behind another one, in the direction of the order.
     fn distance(&self, from: usize, to: usize) -> Option<Decimal> {
-        let distance = self.value(to)? - self.value(from)?;
+        let distance = self.sort_value(to)? - self.sort_value(from)?;
         Some(match self.order[0].descending {
             true => -distance,
             false => distance,
@@ -230,14 +235,16 @@ impl Part<'_> {
 
 fn distance(bound: FrameBound) -> Decimal {
     match bound {
-        FrameBound::Before(n) => -Decimal::from(n),
-        FrameBound::After(n) => Decimal::from(n),
-        FrameBound::First | FrameBound::Current | FrameBound::Last => Decimal::ZERO,
+        FrameBound::Preceding(n) => -Decimal::from(n),
+        FrameBound::Following(n) => Decimal::from(n),
+        FrameBound::UnboundedPreceding
+        | FrameBound::CurrentRow
+        | FrameBound::UnboundedFollowing => Decimal::ZERO,
     }
 }
 
 /// In which of `parts` parts a row is, from 1: the first ones are larger by one row.
-fn tile(at: usize, count: usize, parts: usize) -> i64 {
+fn ntile_bucket(at: usize, count: usize, parts: usize) -> i64 {
     let (size, larger) = (count / parts, count % parts);
     let in_larger = larger * (size + 1);
     let tile = match at < in_larger {

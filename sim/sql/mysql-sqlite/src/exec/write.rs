@@ -5,23 +5,23 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Dialect, Value};
 
 use super::insert::implicit_default;
-use super::join::{Ask, Current, place, tuple_of};
+use super::join::{CurrentRows, ReadRequest, set_current_row, to_tuple};
 use super::select::compare_key;
 use super::{Executor, Outcome};
 use crate::catalog::{ConflictAction, Table};
 use crate::errors;
-use crate::exec::assign::store;
+use crate::exec::assign::coerce_for_storage;
 use crate::exec::eval::{Frame, Tuple, eval};
 use crate::exec::storage::{NewRow, Purpose, Stop, Storage};
 use crate::plan::expr::Expr;
-use crate::plan::program::{Event, Firing};
+use crate::plan::program::{Event, TriggerTiming};
 use crate::plan::query::{Cte, RangeKind, SortBy, SortKey};
 use crate::plan::{Assignment, Delete, Update};
-use crate::value::{as_int_cut, truth};
+use crate::value::{as_int_truncated, truth};
 
 impl<'e, S: Storage> Executor<'e, S> {
     /// A value as a column stores it.
-    pub(super) fn stored(
+    pub(super) fn coerce_to_column(
         &mut self,
         table: &Table,
         column: usize,
@@ -29,16 +29,20 @@ impl<'e, S: Storage> Executor<'e, S> {
         strict: bool,
         row: usize,
     ) -> Result<Value, Stop> {
-        let of = &table.columns[column];
-        let stored = store(of, value, strict, row, self.dialect);
+        let definition = &table.columns[column];
+        let stored = coerce_for_storage(definition, value, strict, row, self.dialect);
         Ok(stored.map_err(|error| {
-            let names = (self.storage.home(), &*table.name, &*of.name);
+            let names = (
+                self.storage.database_name(),
+                &*table.name,
+                &*definition.name,
+            );
             errors::with_full_name(error, self.dialect, names)
         })?)
     }
 
     /// `NOT NULL` and `CHECK`. `false` if the row is to be skipped.
-    pub(super) fn check(
+    pub(super) fn check_constraints(
         &mut self,
         table: &Table,
         values: &mut [Value],
@@ -47,7 +51,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         strict: bool,
         number: usize,
     ) -> Result<bool, Stop> {
-        self.generate(table, values)?;
+        self.compute_generated_columns(table, values)?;
         if self.dialect == Dialect::Sqlite {
             check_types(table, values)?;
         }
@@ -75,12 +79,14 @@ impl<'e, S: Storage> Executor<'e, S> {
                 ConflictAction::Replace if column.default.is_some() => {
                     let default = column.default.as_ref().map_or(&Expr::Default, |d| d);
                     let value = eval(default, &Frame::empty(None), self)?;
-                    values[c] = self.stored(table, c, value, strict, number)?;
+                    values[c] = self.coerce_to_column(table, c, value, strict, number)?;
                 }
                 action => {
                     let message =
                         format!("NOT NULL constraint failed: {}.{}", table.name, column.name);
-                    return Err(self.storage.refuse(action, errors::sqlite(1299, message)));
+                    return Err(self
+                        .storage
+                        .on_constraint_violation(action, errors::sqlite(1299, message)));
                 }
             }
         }
@@ -89,38 +95,44 @@ impl<'e, S: Storage> Executor<'e, S> {
             rowid: 0,
         };
         let is_wrong = |(column, value): &(&crate::catalog::Column, &Value)| {
-            column.is_document
+            column.is_json
                 && !value.is_null()
                 && !crate::functions::json::is_valid(&crate::value::mysql_text(value))
         };
         if let Some((column, _)) = table.columns.iter().zip(&*values).find(is_wrong) {
             let name = format!("{}.{}", table.name, column.name);
             let error = self.check_failed(table, &name);
-            return self.refused(or, error);
+            return self.handle_violation(or, error);
         }
         for check in &table.checks {
-            let value = self.value_of_row(&check.expr, tuple.clone())?;
+            let value = self.value_for_row(&check.expr, tuple.clone())?;
             if truth(&value) != Some(false) {
                 continue;
             }
             let error = self.check_failed(table, check.name.as_ref().unwrap_or(&check.text));
             if self.dialect != Dialect::Sqlite || or == Some(ConflictAction::Ignore) {
-                return self.refused(or, error);
+                return self.handle_violation(or, error);
             }
             let action = match or {
                 // REPLACE works as ABORT for CHECK.
                 None | Some(ConflictAction::Replace) => ConflictAction::Abort,
                 Some(action) => action,
             };
-            return Err(self.storage.refuse(action, error));
+            return Err(self.storage.on_constraint_violation(action, error));
         }
         Ok(true)
     }
 
     /// A condition does not hold: the row is left out if the statement says so.
-    fn refused(&mut self, or: Option<ConflictAction>, error: DbError) -> Result<bool, Stop> {
+    fn handle_violation(
+        &mut self,
+        or: Option<ConflictAction>,
+        error: DbError,
+    ) -> Result<bool, Stop> {
         if or != Some(ConflictAction::Ignore) {
-            return Err(self.storage.refuse(ConflictAction::Abort, error));
+            return Err(self
+                .storage
+                .on_constraint_violation(ConflictAction::Abort, error));
         }
         if self.dialect != Dialect::Sqlite {
             let code = error.code.parse().unwrap_or(0);
@@ -130,7 +142,11 @@ impl<'e, S: Storage> Executor<'e, S> {
     }
 
     /// Computes the generated columns. One may be over another one, whichever comes first.
-    fn generate(&mut self, table: &Table, values: &mut [Value]) -> Result<(), Stop> {
+    fn compute_generated_columns(
+        &mut self,
+        table: &Table,
+        values: &mut [Value],
+    ) -> Result<(), Stop> {
         let generated = table
             .columns
             .iter()
@@ -143,8 +159,8 @@ impl<'e, S: Storage> Executor<'e, S> {
                         values: (&*values).into(),
                         rowid: 0,
                     };
-                    let value = self.value_of_row(expr, tuple)?;
-                    values[c] = self.stored(table, c, value, true, 1)?;
+                    let value = self.value_for_row(expr, tuple)?;
+                    values[c] = self.coerce_to_column(table, c, value, true, 1)?;
                 }
             }
         }
@@ -159,7 +175,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 "23000",
                 format!(
                     "CONSTRAINT `{name}` failed for `{}`.`{}`",
-                    self.storage.home(),
+                    self.storage.database_name(),
                     table.name
                 ),
             ),
@@ -171,7 +187,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         }
     }
 
-    pub(super) fn returned(
+    pub(super) fn append_returning(
         &mut self,
         returning: Option<&[Expr]>,
         row: &Tuple,
@@ -179,7 +195,7 @@ impl<'e, S: Storage> Executor<'e, S> {
     ) -> Result<(), Stop> {
         if let Some(returning) = returning {
             let rows = [Some(row.clone())];
-            let values = self.values(returning, &Frame::of_rows(&rows, None))?;
+            let values = self.values(returning, &Frame::from_rows(&rows, None))?;
             outcome.rows.push(values.into());
         }
         Ok(())
@@ -187,9 +203,9 @@ impl<'e, S: Storage> Executor<'e, S> {
 
     /// The new values of a row, and the columns that were assigned. MySQL evaluates assignments one
     /// after the other on the changing row, SQLite all on the old one. `None` skips the row.
-    pub(super) fn changed_row(
+    pub(super) fn apply_assignments(
         &mut self,
-        change: &Change<'_>,
+        change: &RowUpdate<'_>,
         tuples: &mut [Option<Tuple>],
     ) -> Result<Option<(NewRow, Vec<usize>)>, Stop> {
         let table = change.table;
@@ -206,7 +222,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             let value = {
                 let frame = Frame {
                     with: change.with,
-                    ..Frame::of_rows(tuples, None)
+                    ..Frame::from_rows(tuples, None)
                 };
                 let default = assignment
                     .column
@@ -215,9 +231,9 @@ impl<'e, S: Storage> Executor<'e, S> {
                     (Expr::Default, Some(default)) => eval(default, &frame, self)?,
                     (Expr::Default, None) => Value::Null,
                     (expr, _) => {
-                        self.around.in_write = true;
+                        self.read_context.in_write = true;
                         let value = eval(expr, &frame, self);
-                        self.around.in_write = false;
+                        self.read_context.in_write = false;
                         value?
                     }
                 }
@@ -226,7 +242,8 @@ impl<'e, S: Storage> Executor<'e, S> {
                 rowid = new_rowid(&value)?;
                 continue;
             };
-            values[column] = self.stored(table, column, value, strict, change.number)?;
+            values[column] =
+                self.coerce_to_column(table, column, value, strict, change.row_number)?;
             given[column] = true;
             changed.push(column);
             if table.rowid_alias == Some(column) {
@@ -248,23 +265,31 @@ impl<'e, S: Storage> Executor<'e, S> {
                     && let Some(now) = &column.on_update
                 {
                     let value = eval(now, &Frame::empty(None), self)?;
-                    values[c] = self.stored(table, c, value, strict, change.number)?;
+                    values[c] =
+                        self.coerce_to_column(table, c, value, strict, change.row_number)?;
                     changed.push(c);
                 }
             }
         }
-        let firing = Firing {
+        let timing = TriggerTiming {
             before: true,
             event: Event::Update,
         };
         let fired = self
             .storage
-            .fire(table, firing, Some(&old.values), Some(&values))?;
+            .fire_triggers(table, timing, Some(&old.values), Some(&values))?;
         if let Some(new) = fired {
             changed.extend((0..new.len()).filter(|c| new[*c] != values[*c]));
             values = new;
         }
-        if !self.check(table, &mut values, &given, change.or, strict, change.number)? {
+        if !self.check_constraints(
+            table,
+            &mut values,
+            &given,
+            change.or,
+            strict,
+            change.row_number,
+        )? {
             return Ok(None);
         }
         let generated = |c: &usize| {
@@ -284,15 +309,15 @@ impl<'e, S: Storage> Executor<'e, S> {
         if limit == Some(0) {
             return Ok(Outcome::default());
         }
-        let ask = Ask {
+        let request = ReadRequest {
             source: &update.source,
             purposes: &purposes,
             order: &update.sort,
             limit,
             with: &update.with,
         };
-        self.around.in_write = true;
-        let choice = self.choose(&ask, None)?;
+        self.read_context.in_write = true;
+        let choice = self.choose(&request, None)?;
         let sort = match choice.sorted {
             true => &[][..],
             false => &update.sort[..],
@@ -304,23 +329,23 @@ impl<'e, S: Storage> Executor<'e, S> {
         let collect = !single
             // With an order, the rows are found first, even if an index gives it.
             || !update.sort.is_empty()
-            || self.storage.collect_first(
-                table_of(&update.source.range[target].kind),
+            || self.storage.must_collect_first(
+                stored_table(&update.source.range[target].kind),
                 &choice.access[target],
                 &changed,
             );
         if !collect {
             let mut found = 0;
-            self.join(&ask, &choice, None, &mut |executor, current| {
+            self.join(&request, &choice, None, &mut |executor, current| {
                 found += 1;
                 executor.update_row(update, target, current, &mut outcome)?;
                 Ok(limit.is_none_or(|limit| found < limit))
             })?;
-            self.around.in_write = false;
+            self.read_context.in_write = false;
             return Ok(outcome);
         }
-        let found = self.collected(&ask, &choice, sort, limit)?;
-        self.around.in_write = false;
+        let found = self.collect_rows(&request, &choice, sort, limit)?;
+        self.read_context.in_write = false;
         let mut done: Vec<Vec<S::RowId>> = vec![Vec::new(); update.source.range.len()];
         for mut current in found {
             for target in &update.targets {
@@ -331,11 +356,11 @@ impl<'e, S: Storage> Executor<'e, S> {
                     continue;
                 }
                 done[*target].push(row.id.clone());
-                let table = Arc::clone(table_of(&update.source.range[*target].kind));
+                let table = Arc::clone(stored_table(&update.source.range[*target].kind));
                 let Some(newest) = self.storage.reread(&table, &row) else {
                     continue;
                 };
-                place(&mut current, *target, newest);
+                set_current_row(&mut current, *target, newest);
                 self.update_row(update, *target, &mut current, &mut outcome)?;
             }
         }
@@ -346,23 +371,23 @@ impl<'e, S: Storage> Executor<'e, S> {
         &mut self,
         update: &Update,
         target: usize,
-        current: &mut Current<S::RowId>,
+        current: &mut CurrentRows<S::RowId>,
         outcome: &mut Outcome,
     ) -> Result<(), Stop> {
         let Some(row) = current.stored[target].clone() else {
             return Ok(());
         };
-        let table = table_of(&update.source.range[target].kind);
+        let table = stored_table(&update.source.range[target].kind);
         let set: Vec<&Assignment> = update.set.iter().filter(|a| a.entry == target).collect();
-        let change = Change {
+        let change = RowUpdate {
             table,
             entry: target,
             set: &set,
             or: update.or,
             with: &update.with,
-            number: 1,
+            row_number: 1,
         };
-        let new = self.changed_row(&change, &mut current.tuples)?;
+        let new = self.apply_assignments(&change, &mut current.tuples)?;
         let Some((new, changed)) = new else {
             return Ok(());
         };
@@ -379,7 +404,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 outcome.changed += 1;
                 let new = Some(&updated.values[..]);
                 self.fire_after(table, Event::Update, Some(&row.values), new)?;
-                self.returned(update.returning.as_deref(), &tuple_of(&updated), outcome)
+                self.append_returning(update.returning.as_deref(), &to_tuple(&updated), outcome)
             }
             None => {
                 outcome.matched -= 1;
@@ -400,15 +425,15 @@ impl<'e, S: Storage> Executor<'e, S> {
         if limit == Some(0) {
             return Ok(Outcome::default());
         }
-        let ask = Ask {
+        let request = ReadRequest {
             source: &delete.source,
             purposes: &purposes,
             order: &delete.sort,
             limit,
             with: &delete.with,
         };
-        self.around.in_write = true;
-        let choice = self.choose(&ask, None)?;
+        self.read_context.in_write = true;
+        let choice = self.choose(&request, None)?;
         let sort = match choice.sorted {
             true => &[][..],
             false => &delete.sort[..],
@@ -417,24 +442,24 @@ impl<'e, S: Storage> Executor<'e, S> {
         let single = delete.source.range.len() == 1;
         let collect = !single
             || !sort.is_empty()
-            || self.storage.collect_first(
-                table_of(&delete.source.range[delete.targets[0]].kind),
+            || self.storage.must_collect_first(
+                stored_table(&delete.source.range[delete.targets[0]].kind),
                 &choice.access[delete.targets[0]],
                 &[],
             );
         if !collect {
             let mut found = 0;
             let target = delete.targets[0];
-            self.join(&ask, &choice, None, &mut |executor, current| {
+            self.join(&request, &choice, None, &mut |executor, current| {
                 found += 1;
                 executor.delete_row(delete, target, current, &mut outcome)?;
                 Ok(limit.is_none_or(|limit| found < limit))
             })?;
-            self.around.in_write = false;
+            self.read_context.in_write = false;
             return Ok(outcome);
         }
-        let found = self.collected(&ask, &choice, sort, limit)?;
-        self.around.in_write = false;
+        let found = self.collect_rows(&request, &choice, sort, limit)?;
+        self.read_context.in_write = false;
         for mut current in found {
             for target in &delete.targets {
                 self.delete_row(delete, *target, &mut current, &mut outcome)?;
@@ -447,27 +472,28 @@ impl<'e, S: Storage> Executor<'e, S> {
         &mut self,
         delete: &Delete,
         target: usize,
-        current: &mut Current<S::RowId>,
+        current: &mut CurrentRows<S::RowId>,
         outcome: &mut Outcome,
     ) -> Result<(), Stop> {
         let Some(row) = current.stored[target].clone() else {
             return Ok(());
         };
-        let table = table_of(&delete.source.range[target].kind);
+        let table = stored_table(&delete.source.range[target].kind);
         // A row that is found twice, or that went with another one, is deleted once.
         let Some(row) = self.storage.reread(table, &row) else {
             return Ok(());
         };
-        let firing = Firing {
+        let timing = TriggerTiming {
             before: true,
             event: Event::Delete,
         };
-        self.storage.fire(table, firing, Some(&row.values), None)?;
+        self.storage
+            .fire_triggers(table, timing, Some(&row.values), None)?;
         if self.storage.delete(table, &row, delete.ignore)? {
             self.fire_after(table, Event::Delete, Some(&row.values), None)?;
             outcome.changed += 1;
             outcome.matched += 1;
-            self.returned(delete.returning.as_deref(), &tuple_of(&row), outcome)?;
+            self.append_returning(delete.returning.as_deref(), &to_tuple(&row), outcome)?;
         }
         Ok(())
     }
@@ -480,50 +506,50 @@ impl<'e, S: Storage> Executor<'e, S> {
         old: Option<&[Value]>,
         new: Option<&[Value]>,
     ) -> Result<(), Stop> {
-        let firing = Firing {
+        let timing = TriggerTiming {
             before: false,
             event,
         };
-        self.storage.fire(table, firing, old, new)?;
+        self.storage.fire_triggers(table, timing, old, new)?;
         Ok(())
     }
 
     fn write_limit(&mut self, limit: Option<&Expr>) -> Result<Option<u64>, Stop> {
         match limit {
-            Some(limit) => self.count(limit, &Frame::empty(None)),
+            Some(limit) => self.eval_limit(limit, &Frame::empty(None)),
             None => Ok(None),
         }
     }
 
     /// All rows of a source before any is changed, in order, at most `limit`.
-    pub(super) fn collected(
+    pub(super) fn collect_rows(
         &mut self,
-        ask: &Ask<'_>,
-        choice: &crate::exec::storage::Choice,
+        request: &ReadRequest<'_>,
+        choice: &crate::exec::storage::AccessPlan,
         sort: &[SortKey],
         limit: Option<u64>,
-    ) -> Result<Vec<Current<S::RowId>>, Stop> {
-        let by_position = limit.is_some() && self.storage.writes_by_position();
-        let mut rows: Vec<Found<S::RowId>> = Vec::new();
+    ) -> Result<Vec<CurrentRows<S::RowId>>, Stop> {
+        let by_position = limit.is_some() && self.storage.breaks_write_ties_by_position();
+        let mut rows: Vec<CollectedRow<S::RowId>> = Vec::new();
         let stop_at = limit.filter(|_| sort.is_empty());
-        self.join(ask, choice, None, &mut |executor, current| {
+        self.join(request, choice, None, &mut |executor, current| {
             let mut keys = Vec::new();
             for key in sort {
                 if let SortBy::Expr(by) = &key.by {
                     let frame = Frame {
-                        with: ask.with,
-                        ..Frame::of_rows(&current.tuples, None)
+                        with: request.with,
+                        ..Frame::from_rows(&current.tuples, None)
                     };
                     keys.push(eval(by, &frame, executor)?);
                 }
             }
-            let position = match (&ask.source.range[..], &current.stored[..]) {
+            let position = match (&request.source.range[..], &current.stored[..]) {
                 ([entry], [Some(row)]) if by_position => {
-                    executor.storage.position(table_of(&entry.kind), row)
+                    executor.storage.position(stored_table(&entry.kind), row)
                 }
                 _ => Vec::new(),
             };
-            rows.push(Found {
+            rows.push(CollectedRow {
                 keys,
                 position,
                 current: current.clone(),
@@ -546,23 +572,23 @@ impl<'e, S: Storage> Executor<'e, S> {
 }
 
 /// A row that was found, and what it is sorted by.
-struct Found<R> {
+struct CollectedRow<R> {
     keys: Vec<Value>,
     position: Vec<u8>,
-    current: Current<R>,
+    current: CurrentRows<R>,
 }
 
 /// One row to be changed.
-pub(super) struct Change<'p> {
+pub(super) struct RowUpdate<'p> {
     pub(super) table: &'p Arc<Table>,
     pub(super) entry: usize,
     pub(super) set: &'p [&'p Assignment],
     pub(super) or: Option<ConflictAction>,
     pub(super) with: &'p [Cte],
-    pub(super) number: usize,
+    pub(super) row_number: usize,
 }
 
-fn table_of(kind: &RangeKind) -> &Arc<Table> {
+fn stored_table(kind: &RangeKind) -> &Arc<Table> {
     match kind {
         RangeKind::Table(table) => table,
         _ => panic!("only stored tables are changed"),
@@ -605,7 +631,7 @@ fn check_types(table: &Table, values: &[Value]) -> Result<(), Stop> {
 fn new_rowid(value: &Value) -> Result<i64, Stop> {
     match value {
         Value::Int(i) => Ok(*i),
-        Value::Float(x) if x.fract() == 0.0 => Ok(as_int_cut(value)),
+        Value::Float(x) if x.fract() == 0.0 => Ok(as_int_truncated(value)),
         _ => Err(errors::sqlite(20, "datatype mismatch").into()),
     }
 }

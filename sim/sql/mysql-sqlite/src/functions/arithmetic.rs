@@ -8,44 +8,44 @@ use rust_decimal::prelude::ToPrimitive;
 use super::temporal;
 use crate::errors;
 use crate::exec::storage::Stop;
-use crate::plan::expr::{Binary, CastTarget, IntervalUnit, Numbers, Unary};
+use crate::plan::expr::{Arithmetic, Binary, CastTarget, IntervalUnit, Unary};
 use crate::types::Affinity;
 use crate::value::{
-    apply_affinity, as_datetime, as_decimal, as_float, as_int_cut, as_int_rounded, number_of_text,
-    round_decimal, sqlite_text,
+    apply_affinity, as_datetime, as_decimal, as_float, as_int_rounded, as_int_truncated,
+    parse_numeric_prefix, round_decimal, sqlite_text,
 };
 
 fn out_of_range(what: &str) -> Stop {
     errors::mysql(1690, "22003", format!("{what} value is out of range")).into()
 }
 
-pub(crate) fn unary(op: Unary, numbers: Numbers, value: &Value) -> Result<Value, Stop> {
+pub(crate) fn unary(op: Unary, arithmetic: Arithmetic, value: &Value) -> Result<Value, Stop> {
     if value.is_null() {
         return Ok(Value::Null);
     }
-    match (op, numbers) {
-        (Unary::Negate, Numbers::Dynamic) => Ok(match numeric(value) {
+    match (op, arithmetic) {
+        (Unary::Negate, Arithmetic::Dynamic) => Ok(match to_numeric(value) {
             Value::Int(i) => i
                 .checked_neg()
                 .map_or(Value::Float(-(i as f64)), Value::Int),
             other => Value::Float(-as_float(&other)),
         }),
-        (Unary::BitNot, Numbers::Dynamic) => Ok(Value::Int(!as_int_cut(value))),
+        (Unary::BitNot, Arithmetic::Dynamic) => Ok(Value::Int(!as_int_truncated(value))),
         (Unary::Plus, _) => Ok(value.clone()),
-        (Unary::Negate, Numbers::Double) => Ok(Value::Float(-as_float(value))),
-        (Unary::Negate, Numbers::Decimal { scale }) => {
+        (Unary::Negate, Arithmetic::Double) => Ok(Value::Float(-as_float(value))),
+        (Unary::Negate, Arithmetic::Decimal { scale }) => {
             Ok(Value::Decimal(round_decimal(-as_decimal(value), scale)))
         }
         (Unary::Negate, _) => as_int_rounded(value)
             .and_then(i64::checked_neg)
             .map(Value::Int)
             .ok_or_else(|| out_of_range("BIGINT")),
-        (Unary::BitNot, _) => Ok(unsigned_value(!bits(value))),
+        (Unary::BitNot, _) => Ok(unsigned_value(!to_bits(value))),
     }
 }
 
 /// A value as 64 bits (MySQL's bit operators).
-fn bits(value: &Value) -> u64 {
+fn to_bits(value: &Value) -> u64 {
     match value {
         Value::Int(i) => *i as u64,
         Value::Decimal(d) => {
@@ -67,34 +67,34 @@ fn unsigned_value(bits: u64) -> Value {
 }
 
 /// A value as SQLite's arithmetic sees it: an integer or a floating-point number.
-fn numeric(value: &Value) -> Value {
+fn to_numeric(value: &Value) -> Value {
     match value {
         Value::Int(_) | Value::Float(_) => value.clone(),
         Value::Bool(b) => Value::Int(i64::from(*b)),
-        Value::Bytes(bytes) => number_of_text(&String::from_utf8_lossy(bytes)).0,
-        other => number_of_text(&sqlite_text(other)).0,
+        Value::Bytes(bytes) => parse_numeric_prefix(&String::from_utf8_lossy(bytes)).0,
+        other => parse_numeric_prefix(&sqlite_text(other)).0,
     }
 }
 
 pub(crate) fn binary(
     op: Binary,
-    numbers: Numbers,
+    arithmetic: Arithmetic,
     left: &Value,
     right: &Value,
 ) -> Result<Value, Stop> {
-    match numbers {
-        Numbers::Dynamic => Ok(dynamic(op, left, right)),
-        Numbers::Int => integers(op, left, right, false),
-        Numbers::Unsigned => match op {
-            Binary::BitAnd => Ok(unsigned_value(bits(left) & bits(right))),
-            Binary::BitOr => Ok(unsigned_value(bits(left) | bits(right))),
-            Binary::BitXor => Ok(unsigned_value(bits(left) ^ bits(right))),
-            Binary::ShiftLeft => Ok(unsigned_value(shift(bits(left), bits(right), true))),
-            Binary::ShiftRight => Ok(unsigned_value(shift(bits(left), bits(right), false))),
-            _ => integers(op, left, right, true),
+    match arithmetic {
+        Arithmetic::Dynamic => Ok(sqlite_binary(op, left, right)),
+        Arithmetic::Int => integer_binary(op, left, right, false),
+        Arithmetic::Unsigned => match op {
+            Binary::BitAnd => Ok(unsigned_value(to_bits(left) & to_bits(right))),
+            Binary::BitOr => Ok(unsigned_value(to_bits(left) | to_bits(right))),
+            Binary::BitXor => Ok(unsigned_value(to_bits(left) ^ to_bits(right))),
+            Binary::ShiftLeft => Ok(unsigned_value(shift(to_bits(left), to_bits(right), true))),
+            Binary::ShiftRight => Ok(unsigned_value(shift(to_bits(left), to_bits(right), false))),
+            _ => integer_binary(op, left, right, true),
         },
-        Numbers::Decimal { scale } => decimals(op, left, right, scale),
-        Numbers::Double => Ok(doubles(op, as_float(left), as_float(right))),
+        Arithmetic::Decimal { scale } => decimal_binary(op, left, right, scale),
+        Arithmetic::Double => Ok(double_binary(op, as_float(left), as_float(right))),
     }
 }
 
@@ -107,22 +107,27 @@ fn shift(bits: u64, by: u64, left: bool) -> u64 {
 }
 
 /// SQLite: integers as long as they fit, else floating point.
-fn dynamic(op: Binary, left: &Value, right: &Value) -> Value {
+fn sqlite_binary(op: Binary, left: &Value, right: &Value) -> Value {
     match op {
         Binary::Concat => {
             let text = format!("{}{}", sqlite_text(left), sqlite_text(right));
             return Value::text(text);
         }
-        Binary::BitAnd => return Value::Int(as_int_cut(left) & as_int_cut(right)),
-        Binary::BitOr => return Value::Int(as_int_cut(left) | as_int_cut(right)),
-        Binary::ShiftLeft => return Value::Int(sqlite_shift(as_int_cut(left), as_int_cut(right))),
+        Binary::BitAnd => return Value::Int(as_int_truncated(left) & as_int_truncated(right)),
+        Binary::BitOr => return Value::Int(as_int_truncated(left) | as_int_truncated(right)),
+        Binary::ShiftLeft => {
+            return Value::Int(sqlite_shift(
+                as_int_truncated(left),
+                as_int_truncated(right),
+            ));
+        }
         Binary::ShiftRight => {
-            let by = as_int_cut(right);
-            return Value::Int(sqlite_shift(as_int_cut(left), by.saturating_neg()));
+            let by = as_int_truncated(right);
+            return Value::Int(sqlite_shift(as_int_truncated(left), by.saturating_neg()));
         }
         _ => {}
     }
-    let (l, r) = (numeric(left), numeric(right));
+    let (l, r) = (to_numeric(left), to_numeric(right));
     if let (Value::Int(a), Value::Int(b)) = (&l, &r) {
         let whole = match op {
             Binary::Add => a.checked_add(*b),
@@ -171,7 +176,7 @@ fn sqlite_shift(value: i64, by: i64) -> i64 {
 }
 
 /// MySQL: `BIGINT` and `BIGINT UNSIGNED`.
-fn integers(op: Binary, left: &Value, right: &Value, unsigned: bool) -> Result<Value, Stop> {
+fn integer_binary(op: Binary, left: &Value, right: &Value, unsigned: bool) -> Result<Value, Stop> {
     let whole = |value: &Value| round_decimal(as_decimal(value), 0).to_i128().unwrap_or(0);
     let (a, b) = (whole(left), whole(right));
     let result = match op {
@@ -200,7 +205,7 @@ fn integers(op: Binary, left: &Value, right: &Value, unsigned: bool) -> Result<V
     }
 }
 
-fn decimals(op: Binary, left: &Value, right: &Value, scale: u8) -> Result<Value, Stop> {
+fn decimal_binary(op: Binary, left: &Value, right: &Value, scale: u8) -> Result<Value, Stop> {
     let (a, b) = (as_decimal(left), as_decimal(right));
     let result = match op {
         Binary::Add => a.checked_add(b),
@@ -219,7 +224,7 @@ fn decimals(op: Binary, left: &Value, right: &Value, scale: u8) -> Result<Value,
     }
 }
 
-fn doubles(op: Binary, a: f64, b: f64) -> Value {
+fn double_binary(op: Binary, a: f64, b: f64) -> Value {
     let result = match op {
         Binary::Add => a + b,
         Binary::Subtract => a - b,
@@ -312,12 +317,12 @@ pub(crate) fn cast(value: Value, to: &CastTarget, dialect: Dialect) -> Result<Va
     match to {
         CastTarget::Affinity(affinity) => Ok(sqlite_cast(value, *affinity)),
         CastTarget::Signed => Ok(Value::Int(match &value {
-            Value::Text(_) | Value::Bytes(_) => as_int_cut(&value),
+            Value::Text(_) | Value::Bytes(_) => as_int_truncated(&value),
             other => as_int_rounded(other).unwrap_or(i64::MAX),
         })),
         CastTarget::Unsigned => Ok(match &value {
-            Value::Text(_) | Value::Bytes(_) => unsigned_value(as_int_cut(&value) as u64),
-            other => unsigned_value(bits(other)),
+            Value::Text(_) | Value::Bytes(_) => unsigned_value(as_int_truncated(&value) as u64),
+            other => unsigned_value(to_bits(other)),
         }),
         CastTarget::Declared(declared) => crate::exec::assign::convert(declared, value, dialect),
     }
@@ -333,12 +338,12 @@ fn sqlite_cast(value: Value, affinity: Affinity) -> Value {
         },
         Affinity::Integer => match value {
             Value::Float(x) => Value::Int(x as i64),
-            other => Value::Int(as_int_cut(&other)),
+            other => Value::Int(as_int_truncated(&other)),
         },
         Affinity::Real => Value::Float(as_float(&value)),
         Affinity::Numeric => match &value {
             Value::Text(_) | Value::Bytes(_) => {
-                let number = numeric(&value);
+                let number = to_numeric(&value);
                 apply_affinity(number, Affinity::Numeric)
             }
             _ => value,

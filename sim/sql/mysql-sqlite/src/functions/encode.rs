@@ -21,10 +21,10 @@ pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
         Function::Unhex => unhex(&text()).map_or(Value::Null, bytes),
         Function::ToBase64 => Value::text(to_base64(&as_bytes(&args[0], Dialect::MySql))),
         Function::FromBase64 => from_base64(&text()).map_or(Value::Null, bytes),
-        Function::IsUuid => Value::Int(i64::from(uuid(&text()).is_some())),
+        Function::IsUuid => Value::Int(i64::from(parse_uuid(&text()).is_some())),
         Function::UuidToBin => {
-            let Some(uuid) = uuid(&text()) else {
-                return Err(wrong(&text(), "uuid_to_bin"));
+            let Some(uuid) = parse_uuid(&text()) else {
+                return Err(incorrect_string_value(&text(), "uuid_to_bin"));
             };
             bytes(match swapped {
                 // The parts of the time, the highest first.
@@ -35,7 +35,7 @@ pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
         _ => {
             let value = as_bytes(&args[0], Dialect::MySql);
             if value.len() != 16 {
-                return Err(wrong(&text(), "bin_to_uuid"));
+                return Err(incorrect_string_value(&text(), "bin_to_uuid"));
             }
             let uuid = match swapped {
                 true => [&value[4..8], &value[2..4], &value[..2], &value[8..]].concat(),
@@ -55,7 +55,7 @@ pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
     })
 }
 
-fn wrong(text: &str, function: &str) -> Stop {
+fn incorrect_string_value(text: &str, function: &str) -> Stop {
     let message = format!("Incorrect string value: '{text}' for function {function}");
     errors::mysql(1411, "HY000", message).into()
 }
@@ -81,7 +81,7 @@ pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
 }
 
 /// The bytes of a `uuid` as MySQL takes it: with dashes, without, or with dashes in braces.
-fn uuid(text: &str) -> Option<Vec<u8>> {
+fn parse_uuid(text: &str) -> Option<Vec<u8>> {
     let inner = text.strip_prefix('{').and_then(|t| t.strip_suffix('}'));
     let has_dashes = |text: &str| {
         let mut chars = text.char_indices();
@@ -112,14 +112,14 @@ fn from_base64(text: &str) -> Option<Vec<u8>> {
 }
 
 /// `SUBSTRING_INDEX(x, separator, n)`: what is before the n-th separator, or behind the n-th from the end.
-pub(crate) fn before_separator(text: &str, separator: &str, count: i64) -> String {
+pub(crate) fn substring_index(text: &str, separator: &str, count: i64) -> String {
     if separator.is_empty() || count == 0 {
         return String::new();
     }
-    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    let occurrence = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     let cut = match count > 0 {
-        true => text.match_indices(separator).nth(wanted - 1),
-        false => text.rmatch_indices(separator).nth(wanted - 1),
+        true => text.match_indices(separator).nth(occurrence - 1),
+        false => text.rmatch_indices(separator).nth(occurrence - 1),
     };
     match cut {
         None => text.to_owned(),

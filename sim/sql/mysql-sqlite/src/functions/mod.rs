@@ -24,9 +24,10 @@ use crate::exec::storage::Stop;
 use crate::plan::expr::Comparison;
 use crate::types::Collation;
 use crate::value::{
-    as_datetime, as_decimal, as_float, as_int_cut, as_int_rounded, compare, mysql_text, sqlite_text,
+    as_datetime, as_decimal, as_float, as_int_rounded, as_int_truncated, compare, mysql_text,
+    sqlite_text,
 };
-use numeric::number;
+use numeric::eval_numeric;
 
 /// A pure function: its value depends on its arguments only. NULL if an argument is, except where
 /// said otherwise.
@@ -99,7 +100,7 @@ pub enum Function {
     /// `FIELD(x, ..)`: the position of x among the others, 0 if it is not there.
     Field,
     /// The place of an `ENUM`'s value among its labels, which follow it, from 1.
-    EnumPlace,
+    EnumIndex,
     /// `FIND_IN_SET(x, list)`.
     FindInSet,
     /// `ELT(n, ..)`.
@@ -291,14 +292,14 @@ fn as_text(value: &Value, dialect: Dialect) -> std::sync::Arc<str> {
 }
 
 /// How arguments of `GREATEST` and the like are compared: they have one type already.
-fn extreme_order(dialect: Dialect, a: &Value, b: &Value) -> Ordering {
+fn compare_extremum_args(dialect: Dialect, a: &Value, b: &Value) -> Ordering {
     let by = match (dialect, a) {
-        (Dialect::Sqlite, _) => Comparison::Classes {
+        (Dialect::Sqlite, _) => Comparison::StorageClass {
             left: None,
             right: None,
             collation: Collation::Binary,
         },
-        (_, Value::Text(_)) => Comparison::Text(Collation::default_of(dialect)),
+        (_, Value::Text(_)) => Comparison::Text(Collation::default_for(dialect)),
         (_, Value::Float(_)) => Comparison::Double,
         (_, Value::Date(_) | Value::Timestamp(_)) => Comparison::DateTime,
         _ => Comparison::Exact,
@@ -319,13 +320,13 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
         Function::ConcatWs => return Ok(concat_ws(args)),
         Function::TypeOf => return Ok(Value::text(type_of(&args[0]))),
         Function::Field => return Ok(field(args, dialect)),
-        Function::EnumPlace => {
-            let place = args[1..].iter().position(|label| *label == args[0]);
-            return Ok(place.map_or(Value::Null, |at| Value::Int(at as i64 + 1)));
+        Function::EnumIndex => {
+            let position = args[1..].iter().position(|label| *label == args[0]);
+            return Ok(position.map_or(Value::Null, |at| Value::Int(at as i64 + 1)));
         }
         Function::Elt => {
-            let place = as_int_rounded(&args[0]).unwrap_or(0);
-            let found = usize::try_from(place)
+            let position = as_int_rounded(&args[0]).unwrap_or(0);
+            let found = usize::try_from(position)
                 .ok()
                 .filter(|i| *i > 0)
                 .and_then(|i| args.get(i));
@@ -337,7 +338,7 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
         | Function::SqliteJulianDay
         | Function::SqliteUnixEpoch
         | Function::SqliteStrftime => return sqlite_time::call(function, args),
-        Function::Quote => return Ok(quoted(&args[0], dialect)),
+        Function::Quote => return Ok(quote(&args[0], dialect)),
         json if json.is_json() => return json::call(function, function.json_name(), args, dialect),
         _ => {}
     }
@@ -360,8 +361,12 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
     }
     if let (Function::Substr, Value::Bytes(bytes), Dialect::Sqlite) = (function, &args[0], dialect)
     {
-        let from = as_int_cut(&args[1]);
-        return Ok(sqlite_bytes(bytes, from, args.get(2).map(as_int_cut)));
+        let from = as_int_truncated(&args[1]);
+        return Ok(sqlite_blob_substr(
+            bytes,
+            from,
+            args.get(2).map(as_int_truncated),
+        ));
     }
     let text = |i: usize| as_text(&args[i], dialect);
     let int = |i: usize| as_int_rounded(&args[i]).unwrap_or(0);
@@ -371,9 +376,9 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
         | Function::Truncate
         | Function::Floor
         | Function::Ceil
-        | Function::Sign => number(function, args, dialect)?,
+        | Function::Sign => eval_numeric(function, args, dialect)?,
         Function::Greatest | Function::Least => {
-            let order = |a: &&Value, b: &&Value| extreme_order(dialect, a, b);
+            let order = |a: &&Value, b: &&Value| compare_extremum_args(dialect, a, b);
             let found = match function {
                 Function::Greatest => args
                     .iter()
@@ -409,10 +414,10 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
             _ => Value::text(text(0).to_uppercase()),
         },
         Function::Substr => substr(&text(0), int(1), args.get(2).map(|_| int(2)), dialect),
-        Function::Left => Value::text(text(0).chars().take(count(int(1))).collect::<String>()),
+        Function::Left => Value::text(text(0).chars().take(to_count(int(1))).collect::<String>()),
         Function::Right => {
             let all: Vec<char> = text(0).chars().collect();
-            let from = all.len().saturating_sub(count(int(1)));
+            let from = all.len().saturating_sub(to_count(int(1)));
             Value::text(all[from..].iter().collect::<String>())
         }
         Function::Trim | Function::TrimLeft | Function::TrimRight
@@ -446,17 +451,19 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
             false => Value::text(text(0).replace(&*text(1), &text(2))),
         },
         Function::Instr => {
-            let (hay, needle) = match dialect {
+            let (haystack, needle) = match dialect {
                 Dialect::Sqlite => (text(0).to_string(), text(1).to_string()),
                 _ => (text(0).to_lowercase(), text(1).to_lowercase()),
             };
-            let at = hay.find(&needle).map(|i| hay[..i].chars().count() + 1);
+            let at = haystack
+                .find(&needle)
+                .map(|i| haystack[..i].chars().count() + 1);
             Value::Int(at.unwrap_or(0) as i64)
         }
         Function::PadLeft | Function::PadRight => {
             pad(&text(0), int(1), &text(2), function == Function::PadLeft)
         }
-        Function::Repeat => Value::text(text(0).repeat(count(int(1)))),
+        Function::Repeat => Value::text(text(0).repeat(to_count(int(1)))),
         Function::Reverse => Value::text(text(0).chars().rev().collect::<String>()),
         Function::Hex => hex(&args[0], dialect),
         Function::FindInSet => {
@@ -485,7 +492,7 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
         | Function::Hour
         | Function::Minute
         | Function::Second
-        | Function::DateDiff => mysql_time::part(function, args),
+        | Function::DateDiff => mysql_time::extract_part(function, args),
         Function::FromUnixtime => {
             let seconds = as_decimal(&args[0]);
             // Before 1970, and after the last time of a TIMESTAMP, there is none; a second argument
@@ -508,7 +515,7 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
                 .map_or(Value::Null, Value::Timestamp)
         }
         Function::Power | Function::SquareRoot | Function::Exponential | Function::Logarithm => {
-            return double(function, args);
+            return float_function(function, args);
         }
         Function::TimeText => {
             let fsp = u8::try_from(int(1)).unwrap_or(6);
@@ -529,14 +536,14 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
             None => Value::Null,
         },
         Function::StrCmp => {
-            let by = Comparison::Text(Collation::default_of(dialect));
+            let by = Comparison::Text(Collation::default_for(dialect));
             let order = compare(by, &Value::Text(text(0)), &Value::Text(text(1)));
             Value::Int(order as i64)
         }
-        Function::Space => Value::text(" ".repeat(count(int(0)))),
+        Function::Space => Value::text(" ".repeat(to_count(int(0)))),
         Function::Binary => Value::text(format!("{:b}", int(0))),
         Function::SubstringIndex => {
-            Value::text(encode::before_separator(&text(0), &text(1), int(2)))
+            Value::text(encode::substring_index(&text(0), &text(1), int(2)))
         }
         Function::Unhex
         | Function::ToBase64
@@ -560,7 +567,7 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
 }
 
 /// `QUOTE(x)`.
-fn quoted(value: &Value, dialect: Dialect) -> Value {
+fn quote(value: &Value, dialect: Dialect) -> Value {
     if dialect == Dialect::Sqlite {
         return Value::text(match value {
             Value::Null => "NULL".to_owned(),
@@ -590,7 +597,7 @@ fn quoted(value: &Value, dialect: Dialect) -> Value {
 }
 
 /// Functions on floating-point numbers; what has no value is NULL, what is too large error 1690.
-fn double(function: Function, args: &[Value]) -> Result<Value, Stop> {
+fn float_function(function: Function, args: &[Value]) -> Result<Value, Stop> {
     let x = as_float(&args[0]);
     let result = match function {
         Function::Power => x.powf(as_float(&args[1])),
@@ -607,9 +614,9 @@ fn double(function: Function, args: &[Value]) -> Result<Value, Stop> {
 }
 
 /// `LOCATE(x, y, from)`: without regard to case.
-fn locate(needle: &str, hay: &str, from: i64) -> Value {
-    let (needle, hay) = (needle.to_lowercase(), hay.to_lowercase());
-    let chars: Vec<char> = hay.chars().collect();
+fn locate(needle: &str, haystack: &str, from: i64) -> Value {
+    let (needle, haystack) = (needle.to_lowercase(), haystack.to_lowercase());
+    let chars: Vec<char> = haystack.chars().collect();
     let Some(skipped) = usize::try_from(from - 1).ok().filter(|s| *s <= chars.len()) else {
         return Value::Int(0);
     };
@@ -620,7 +627,7 @@ fn locate(needle: &str, hay: &str, from: i64) -> Value {
     Value::Int(at.unwrap_or(0) as i64)
 }
 
-fn count(n: i64) -> usize {
+fn to_count(n: i64) -> usize {
     usize::try_from(n).unwrap_or(0)
 }
 
@@ -650,13 +657,13 @@ fn field(args: &[Value], dialect: Dialect) -> Value {
     if args[0].is_null() {
         return Value::Int(0);
     }
-    let wanted = &args[0];
+    let needle = &args[0];
     let same = |arg: &Value| {
-        let by = match (wanted, arg) {
-            (Value::Text(_), Value::Text(_)) => Comparison::Text(Collation::default_of(dialect)),
+        let by = match (needle, arg) {
+            (Value::Text(_), Value::Text(_)) => Comparison::Text(Collation::default_for(dialect)),
             _ => Comparison::Double,
         };
-        !arg.is_null() && compare(by, wanted, arg).is_eq()
+        !arg.is_null() && compare(by, needle, arg).is_eq()
     };
     let found = args[1..].iter().position(same);
     Value::Int(found.map_or(0, |i| i as i64 + 1))
@@ -667,7 +674,7 @@ fn substr(text: &str, from: i64, length: Option<i64>, dialect: Dialect) -> Value
     let all: Vec<char> = text.chars().collect();
     let total = all.len() as i64;
     let (begin, length) = match dialect {
-        Dialect::Sqlite => sqlite_part(total, from, length),
+        Dialect::Sqlite => sqlite_substr_range(total, from, length),
         _ => {
             let begin = match from {
                 1.. => from - 1,
@@ -688,9 +695,9 @@ fn substr(text: &str, from: i64, length: Option<i64>, dialect: Dialect) -> Value
 }
 
 /// `substr` of bytes.
-fn sqlite_bytes(bytes: &[u8], from: i64, length: Option<i64>) -> Value {
+fn sqlite_blob_substr(bytes: &[u8], from: i64, length: Option<i64>) -> Value {
     let total = bytes.len() as i64;
-    let (begin, length) = sqlite_part(total, from, length);
+    let (begin, length) = sqlite_substr_range(total, from, length);
     if length <= 0 || begin >= total {
         return Value::Bytes([].into());
     }
@@ -700,7 +707,7 @@ fn sqlite_bytes(bytes: &[u8], from: i64, length: Option<i64>) -> Value {
 
 /// Where a part of a text of `total` characters begins in SQLite, and its length: 0 is before the first
 /// character, and a negative length counts the characters before.
-fn sqlite_part(total: i64, from: i64, length: Option<i64>) -> (i64, i64) {
+fn sqlite_substr_range(total: i64, from: i64, length: Option<i64>) -> (i64, i64) {
     let backwards = length.is_some_and(|length| length < 0);
     let mut length = length.map_or(i64::MAX, i64::saturating_abs);
     let mut begin = from;

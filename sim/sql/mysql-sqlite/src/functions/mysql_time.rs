@@ -7,7 +7,7 @@ use rust_decimal::Decimal;
 use super::Function;
 use super::temporal;
 use crate::exec::storage::Stop;
-use crate::value::{as_datetime, as_decimal, as_int_cut, mysql_text};
+use crate::value::{as_datetime, as_decimal, as_int_truncated, mysql_text};
 
 /// Calls one of them.
 ///
@@ -137,7 +137,7 @@ pub(crate) fn timestamp_diff(args: &[Value]) -> Value {
     };
     let difference = b - a;
     // The unit by its number in the order of `IntervalUnit`.
-    Value::Int(match as_int_cut(&args[0]) {
+    Value::Int(match as_int_truncated(&args[0]) {
         0 => difference,
         1 => difference / 1_000_000,
         2 => difference / 60_000_000,
@@ -151,28 +151,28 @@ pub(crate) fn timestamp_diff(args: &[Value]) -> Value {
 }
 
 /// A part of a date or time.
-pub(crate) fn part(function: Function, args: &[Value]) -> Value {
-    let of_day = matches!(
+pub(crate) fn extract_part(function: Function, args: &[Value]) -> Value {
+    let is_time_part = matches!(
         function,
         Function::Hour | Function::Minute | Function::Second
     );
     let time = match &args[0] {
         Value::Time(micros) => Some(*micros),
         Value::Int(0)
-            if !of_day && function != Function::DateDiff && function != Function::Date =>
+            if !is_time_part && function != Function::DateDiff && function != Function::Date =>
         {
             // Of the zero date.
             return Value::Int(0);
         }
-        Value::Text(text) if of_day => as_datetime(&args[0])
+        Value::Text(text) if is_time_part => as_datetime(&args[0])
             .filter(|_| text.contains('-'))
             .or_else(|| {
                 temporal::parse_time(text)
-                    .or_else(|| temporal::time_of_number(as_decimal(&args[0])))
+                    .or_else(|| temporal::time_from_number(as_decimal(&args[0])))
             }),
-        Value::Int(_) | Value::Decimal(_) | Value::Float(_) if of_day => {
+        Value::Int(_) | Value::Decimal(_) | Value::Float(_) if is_time_part => {
             let number = as_decimal(&args[0]);
-            as_datetime(&args[0]).or_else(|| temporal::time_of_number(number))
+            as_datetime(&args[0]).or_else(|| temporal::time_from_number(number))
         }
         other => as_datetime(other),
     };

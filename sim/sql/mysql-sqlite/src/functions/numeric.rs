@@ -9,13 +9,17 @@ use rust_decimal::prelude::ToPrimitive;
 use super::Function;
 use crate::errors;
 use crate::exec::storage::Stop;
-use crate::value::{as_decimal, as_float, as_int_rounded, number_of_text, round_decimal};
+use crate::value::{as_decimal, as_float, as_int_rounded, parse_numeric_prefix, round_decimal};
 
 /// `ABS`, `ROUND`, `TRUNCATE`, `FLOOR`, `CEIL`, `SIGN`.
 ///
 /// # Errors
 /// The absolute value of the smallest integer.
-pub(crate) fn number(function: Function, args: &[Value], dialect: Dialect) -> Result<Value, Stop> {
+pub(crate) fn eval_numeric(
+    function: Function,
+    args: &[Value],
+    dialect: Dialect,
+) -> Result<Value, Stop> {
     let value = &args[0];
     let digits = args.get(1).map_or(0, |d| as_int_rounded(d).unwrap_or(0));
     if dialect == Dialect::Sqlite {
@@ -26,7 +30,7 @@ pub(crate) fn number(function: Function, args: &[Value], dialect: Dialect) -> Re
             },
             (Function::Abs, other) => Value::Float(as_float(other).abs()),
             (Function::Sign, Value::Bytes(_)) => Value::Null,
-            (Function::Sign, Value::Text(text)) if !number_of_text(text).1 => Value::Null,
+            (Function::Sign, Value::Text(text)) if !parse_numeric_prefix(text).1 => Value::Null,
             (Function::Sign, other) => {
                 let x = as_float(other);
                 Value::Int(i64::from(x > 0.0) - i64::from(x < 0.0))
@@ -48,7 +52,7 @@ pub(crate) fn number(function: Function, args: &[Value], dialect: Dialect) -> Re
         });
     }
     if let Value::Text(_) = value {
-        return number(
+        return eval_numeric(
             function,
             &[&[Value::Float(as_float(value))], &args[1..]].concat(),
             dialect,

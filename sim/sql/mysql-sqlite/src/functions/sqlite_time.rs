@@ -6,7 +6,7 @@ use rowlock_model::{DbError, Value};
 use super::Function;
 use super::temporal;
 use crate::exec::storage::Stop;
-use crate::value::{as_float, number_of_text, sqlite_text};
+use crate::value::{as_float, parse_numeric_prefix, sqlite_text};
 
 /// Milliseconds from the beginning of Julian days to 1970-01-01.
 const EPOCH_JULIAN_MS: i64 = 210_866_760_000_000;
@@ -17,8 +17,8 @@ const EPOCH_JULIAN_MS: i64 = 210_866_760_000_000;
 /// # Errors
 /// `unsupported` for modifiers that are not modelled.
 pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
-    let place = usize::from(function == Function::SqliteStrftime);
-    let Some(ms) = instant(&args[place..])? else {
+    let position = usize::from(function == Function::SqliteStrftime);
+    let Some(ms) = julian_millis(&args[position..])? else {
         return Ok(Value::Null);
     };
     let micros = (ms - EPOCH_JULIAN_MS) * 1_000;
@@ -38,7 +38,7 @@ pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
 }
 
 /// A time value with its modifiers, as milliseconds of the Julian calendar; `None` is NULL.
-fn instant(args: &[Value]) -> Result<Option<i64>, Stop> {
+fn julian_millis(args: &[Value]) -> Result<Option<i64>, Stop> {
     let Some((first, modifiers)) = args.split_first() else {
         return Ok(None);
     };
@@ -53,7 +53,7 @@ fn instant(args: &[Value]) -> Result<Option<i64>, Stop> {
             EPOCH_JULIAN_MS + (as_float(first) * 1_000.0).round() as i64
         }
         Value::Int(_) | Value::Float(_) => (as_float(first) * 86_400_000.0).round() as i64,
-        Value::Text(text) => match of_text(text) {
+        Value::Text(text) => match parse_time_value(text) {
             Some(ms) => ms,
             None => return Ok(None),
         },
@@ -63,23 +63,23 @@ fn instant(args: &[Value]) -> Result<Option<i64>, Stop> {
         if modifier.is_null() {
             return Ok(None);
         }
-        if !is_day(ms) {
+        if !is_in_range(ms) {
             return Ok(None);
         }
-        match modified(ms, &sqlite_text(modifier))? {
+        match apply_modifier(ms, &sqlite_text(modifier))? {
             Some(next) => ms = next,
             None => return Ok(None),
         }
     }
-    Ok(Some(ms).filter(|ms| is_day(*ms)))
+    Ok(Some(ms).filter(|ms| is_in_range(*ms)))
 }
 
 /// Whether it is within the Julian days that SQLite knows, to the end of the year 9999.
-fn is_day(ms: i64) -> bool {
+fn is_in_range(ms: i64) -> bool {
     (0..=464_269_060_799_999).contains(&ms)
 }
 
-fn of_text(text: &str) -> Option<i64> {
+fn parse_time_value(text: &str) -> Option<i64> {
     let text = text.trim().trim_end_matches('Z');
     let micros = match temporal::parse_datetime(text) {
         Some(micros) => micros,
@@ -87,7 +87,7 @@ fn of_text(text: &str) -> Option<i64> {
         None => match temporal::parse_time(text) {
             Some(time) => civil::days(2000, 1, 1) * civil::DAY_MICROS + time,
             None => {
-                let (number, all) = number_of_text(text);
+                let (number, all) = parse_numeric_prefix(text);
                 return all.then(|| (as_float(&number) * 86_400_000.0).round() as i64);
             }
         },
@@ -95,7 +95,7 @@ fn of_text(text: &str) -> Option<i64> {
     Some(EPOCH_JULIAN_MS + micros.div_euclid(1_000))
 }
 
-fn modified(ms: i64, modifier: &str) -> Result<Option<i64>, Stop> {
+fn apply_modifier(ms: i64, modifier: &str) -> Result<Option<i64>, Stop> {
     let modifier = modifier.trim().to_ascii_lowercase();
     let micros = (ms - EPOCH_JULIAN_MS) * 1_000;
     let back = |micros: i64| Some(EPOCH_JULIAN_MS + micros.div_euclid(1_000));
@@ -113,7 +113,7 @@ fn modified(ms: i64, modifier: &str) -> Result<Option<i64>, Stop> {
     let Some((number, unit)) = modifier.split_once(' ') else {
         return Err(DbError::unsupported("this modifier of a time", None).into());
     };
-    let (value, all) = number_of_text(number);
+    let (value, all) = parse_numeric_prefix(number);
     if !all {
         return Ok(None);
     }

@@ -26,16 +26,16 @@ pub enum TableFunction {
 
 impl TableFunction {
     /// The function called so.
-    pub fn named(name: &str) -> Option<TableFunction> {
+    pub fn from_name(name: &str) -> Option<TableFunction> {
         Some(match name.to_ascii_lowercase().as_str() {
             "json_each" => TableFunction::JsonEach,
             "json_tree" => TableFunction::JsonTree,
-            other => return TableFunction::of_pragma(other.strip_prefix("pragma_")?),
+            other => return TableFunction::from_pragma(other.strip_prefix("pragma_")?),
         })
     }
 
     /// The function that tells what a `PRAGMA` tells; its name in lower case.
-    pub fn of_pragma(name: &str) -> Option<TableFunction> {
+    pub fn from_pragma(name: &str) -> Option<TableFunction> {
         Some(match name {
             "table_info" => TableFunction::TableInfo,
             "index_list" => TableFunction::IndexList,
@@ -68,7 +68,7 @@ impl TableFunction {
     }
 
     /// Its rows, if it depends on its arguments only.
-    pub(crate) fn of_json(self, args: &[Value]) -> Option<Result<Vec<Row>, Stop>> {
+    pub(crate) fn json_rows(self, args: &[Value]) -> Option<Result<Vec<Row>, Stop>> {
         match self {
             TableFunction::JsonEach => Some(each::rows(args, false)),
             TableFunction::JsonTree => Some(each::rows(args, true)),

@@ -53,7 +53,7 @@ pub fn parse_time(text: &str) -> Option<i64> {
 }
 
 /// The time of day that a number such as 101112.5 is, as microseconds.
-pub fn time_of_number(number: Decimal) -> Option<i64> {
+pub fn time_from_number(number: Decimal) -> Option<i64> {
     let micros = (number * Decimal::from(1_000_000)).trunc().to_i64()?;
     let (sign, micros) = (micros.signum(), micros.abs());
     let (whole, fraction) = (micros / 1_000_000, micros % 1_000_000);
@@ -91,7 +91,7 @@ pub fn parse_datetime(text: &str) -> Option<i64> {
 }
 
 /// How many digits a literal has after its point, at most 6.
-pub fn digits_of_fraction(text: &str) -> u8 {
+pub fn fraction_digits(text: &str) -> u8 {
     let digits = text
         .split_once('.')
         .map_or(0, |(_, fraction)| fraction.len());
@@ -106,7 +106,7 @@ pub fn round(micros: i64, fsp: u8) -> i64 {
 }
 
 /// Cuts to so many digits of the fraction (`NOW(fsp)`).
-pub fn cut(micros: i64, fsp: u8) -> i64 {
+pub fn truncate(micros: i64, fsp: u8) -> i64 {
     let unit = 10_i64.pow(u32::from(6 - fsp.min(6)));
     micros.div_euclid(unit) * unit
 }

@@ -7,9 +7,9 @@
 
 use std::sync::Arc;
 
-use crate::catalog::{ConflictAction, Reference};
+use crate::catalog::{ConflictAction, ReferentialAction};
 use crate::plan::expr::{Binary, Compare, IntervalUnit, Match, Unary, WindowFrame};
-use crate::plan::program::{Code, Diagnosis, Into, ProgramKind, Signal};
+use crate::plan::program::{Code, DiagnosticsItem, IntoTarget, ProgramKind, Signal};
 use crate::plan::query::{HintKind, LockClause, SetOp};
 use crate::plan::trigger::Trigger;
 
@@ -118,7 +118,7 @@ pub enum NodeKind {
     },
     Cast(Box<Node>, TypeName),
     /// MySQL `BINARY x`.
-    Binarily(Box<Node>),
+    BinaryCast(Box<Node>),
     Collate(Box<Node>, Ident),
     /// `x + INTERVAL n unit`.
     DateAdd {
@@ -197,11 +197,11 @@ pub struct Query {
     pub order: Vec<Order>,
     pub limit: Option<Node>,
     pub offset: Option<Node>,
-    pub locks: Vec<Locking>,
+    pub locks: Vec<LockingClause>,
     /// `INTO @a, b` (MySQL); empty without it. Only of a whole statement.
-    pub into: Vec<Into>,
+    pub into: Vec<IntoTarget>,
     /// `SQL_CALC_FOUND_ROWS` (MySQL). Only of a whole statement.
-    pub counts_all: bool,
+    pub calc_found_rows: bool,
     pub at: usize,
     /// The byte after its end.
     pub end: usize,
@@ -230,7 +230,7 @@ pub struct Cte {
 
 /// `FOR UPDATE OF t SKIP LOCKED` and the like.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Locking {
+pub struct LockingClause {
     pub clause: LockClause,
     pub of: Vec<Ident>,
     pub at: usize,
@@ -241,7 +241,7 @@ pub struct Select {
     pub distinct: bool,
     /// Modifiers that change nothing but what is warned of.
     pub modifiers: Vec<&'static str>,
-    pub items: Vec<Item>,
+    pub items: Vec<SelectItem>,
     pub from: Vec<TableRef>,
     pub filter: Option<Node>,
     pub group: Vec<Node>,
@@ -255,7 +255,7 @@ pub struct Select {
 
 /// One item of a select list or of `RETURNING`.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Item {
+pub enum SelectItem {
     /// `*` or `t.*`.
     Star(Option<Ident>, usize),
     /// An expression with its alias.
@@ -308,7 +308,7 @@ pub struct Hint {
     pub kind: HintKind,
     pub names: Vec<Ident>,
     /// `NOT INDEXED`.
-    pub all: bool,
+    pub not_indexed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -323,7 +323,7 @@ pub struct Insert {
     /// `AS new` of MySQL.
     pub new_alias: Option<(Ident, Vec<Ident>)>,
     pub upserts: Vec<Upsert>,
-    pub returning: Option<Vec<Item>>,
+    pub returning: Option<Vec<SelectItem>>,
     /// `REPLACE` was written, not `INSERT OR REPLACE`.
     pub is_replace: bool,
 }
@@ -368,7 +368,7 @@ pub struct Update {
     pub filter: Option<Node>,
     pub order: Vec<Order>,
     pub limit: Option<Node>,
-    pub returning: Option<Vec<Item>>,
+    pub returning: Option<Vec<SelectItem>>,
     pub at: usize,
 }
 
@@ -383,7 +383,7 @@ pub struct Delete {
     pub filter: Option<Node>,
     pub order: Vec<Order>,
     pub limit: Option<Node>,
-    pub returning: Option<Vec<Item>>,
+    pub returning: Option<Vec<SelectItem>>,
     pub at: usize,
 }
 
@@ -411,7 +411,7 @@ pub enum ColumnOption {
     OnUpdate(Node),
     Collate(Ident),
     Check(Option<Ident>, Node),
-    References(Box<Reference2>),
+    References(Box<ReferencesClause>),
     Comment(Arc<str>),
     Generated {
         expr: Node,
@@ -423,11 +423,11 @@ pub enum ColumnOption {
 
 /// `REFERENCES parent (..) ON ..`.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Reference2 {
+pub struct ReferencesClause {
     pub parent: TableName,
     pub columns: Vec<Ident>,
-    pub on_delete: Reference,
-    pub on_update: Reference,
+    pub on_delete: ReferentialAction,
+    pub on_update: ReferentialAction,
     pub deferred: bool,
 }
 
@@ -439,7 +439,7 @@ pub enum Constraint {
     ForeignKey {
         name: Option<Ident>,
         columns: Vec<Ident>,
-        references: Box<Reference2>,
+        references: Box<ReferencesClause>,
     },
     Check(Option<Ident>, Node),
 }
@@ -509,7 +509,7 @@ pub enum AlterAction {
     RenameTo(TableName),
     Option(String, String),
     /// `IF EXISTS`, `IF NOT EXISTS` (MariaDB): a note instead of an error.
-    IfNeeded(Box<AlterAction>),
+    Conditional(Box<AlterAction>),
 }
 
 /// A statement.
@@ -575,7 +575,7 @@ pub enum Statement {
 impl Statement {
     /// Whether it ends a transaction, its own or the one before it (MySQL manual, "Statements That Cause
     /// an Implicit Commit").
-    pub fn commits(&self) -> bool {
+    pub fn ends_transaction(&self) -> bool {
         match self {
             Statement::Query(_)
             | Statement::Insert(_)
@@ -615,13 +615,13 @@ pub enum Show {
     Columns {
         name: TableName,
         full: bool,
-        filter: Option<Filter>,
+        filter: Option<ShowFilter>,
     },
     Processlist,
     Tables {
         schema: Option<Ident>,
         full: bool,
-        filter: Option<Filter>,
+        filter: Option<ShowFilter>,
     },
     Databases(Option<String>),
     CreateDatabase(Ident),
@@ -629,7 +629,7 @@ pub enum Show {
 
 /// Which rows `SHOW` tells.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Filter {
+pub enum ShowFilter {
     /// `LIKE 'pattern'`, on the first column.
     Like(String),
     /// `WHERE column = 'text'`.
@@ -701,7 +701,7 @@ pub enum Control {
     GetDiagnostics {
         /// The number of the condition; of the statement without it.
         condition: Option<Node>,
-        items: Vec<Diagnosis>,
+        items: Vec<DiagnosticsItem>,
     },
     /// `PREPARE name FROM text`.
     Prepare {

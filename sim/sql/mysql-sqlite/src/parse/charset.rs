@@ -47,7 +47,7 @@ mod tests {
     use super::decode;
 
     #[test]
-    fn one_word_in_three_character_sets() {
+    fn decodes_same_word_in_three_character_sets() {
         let word = Some("тест".to_owned());
         assert_eq!(decode("cp1251", b"\xf2\xe5\xf1\xf2"), word);
         assert_eq!(decode("koi8r", b"\xd4\xc5\xd3\xd4"), word);

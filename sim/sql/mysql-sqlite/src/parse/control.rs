@@ -157,12 +157,12 @@ impl Parser<'_> {
             Control::Show(Show::Columns {
                 name,
                 full: false,
-                filter: filter.map(crate::parse::ast::Filter::Like),
+                filter: filter.map(crate::parse::ast::ShowFilter::Like),
             })
         } else if self.is_word("FLUSH") {
             let at = self.at();
             self.advance();
-            Control::Flush(self.words()?, at)
+            Control::Flush(self.remaining_words()?, at)
         } else if self.eat_word("CALL") {
             let name = self.table_name()?;
             let mut args = Vec::new();
@@ -186,7 +186,7 @@ impl Parser<'_> {
             self.expect_word("FROM")?;
             Control::Prepare {
                 name,
-                from: self.dynamic_text()?,
+                from: self.prepare_source()?,
             }
         } else if self.dialect == Dialect::MariaDb && self.eat_words(&["EXECUTE", "IMMEDIATE"]) {
             Control::ExecuteImmediate {
@@ -224,7 +224,7 @@ impl Parser<'_> {
     }
 
     /// The text of `PREPARE`: MySQL takes a literal or a variable, MariaDB any expression.
-    fn dynamic_text(&mut self) -> Result<Node, DbError> {
+    fn prepare_source(&mut self) -> Result<Node, DbError> {
         let is_simple = matches!(
             self.token().kind,
             TokenKind::Text(_) | TokenKind::UserVariable(_)
@@ -250,7 +250,7 @@ impl Parser<'_> {
     }
 
     /// The rest of a statement as words in capitals and symbols.
-    fn words(&mut self) -> Result<Vec<String>, DbError> {
+    fn remaining_words(&mut self) -> Result<Vec<String>, DbError> {
         let mut words = Vec::new();
         while !self.is_end() && !self.is_symbol(";") {
             let token = self.token();

@@ -76,7 +76,7 @@ impl Parser<'_> {
         let if_not_exists = self.if_not_exists();
         let name = self.table_name()?;
         let columns = match self.is_symbol("(") {
-            true => self.parenthesised(Self::ident)?,
+            true => self.parenthesized(Self::ident)?,
             false => Vec::new(),
         };
         self.expect_word("AS")?;
@@ -90,8 +90,8 @@ impl Parser<'_> {
         })
     }
 
-    fn refuse_if_exists(&self) -> Result<(), DbError> {
-        self.no_if()?;
+    fn reject_if_exists(&self) -> Result<(), DbError> {
+        self.reject_if_on_mysql()?;
         match self.dialect == Dialect::MariaDb && self.are_words(&["IF", "EXISTS"]) {
             true => self.unsupported("this IF EXISTS"),
             false => Ok(()),
@@ -99,7 +99,7 @@ impl Parser<'_> {
     }
 
     /// MySQL has no `IF EXISTS` here.
-    fn no_if(&self) -> Result<(), DbError> {
+    fn reject_if_on_mysql(&self) -> Result<(), DbError> {
         match self.dialect == Dialect::MySql && self.is_word("IF") {
             true => Err(self.error()),
             false => Ok(()),
@@ -107,13 +107,13 @@ impl Parser<'_> {
     }
 
     fn create_index(&mut self, unique: bool) -> Result<Statement, DbError> {
-        self.no_if()?;
+        self.reject_if_on_mysql()?;
         let if_not_exists = self.if_not_exists();
         let name = self.ident()?;
         self.index_type()?;
         self.expect_word("ON")?;
         let table = self.table_name()?;
-        let keys = self.parenthesised(Self::indexed_column)?;
+        let keys = self.parenthesized(Self::indexed_column)?;
         self.index_type()?;
         let filter = match self.is_sqlite() && self.eat_word("WHERE") {
             true => Some(self.expr()?),
@@ -173,7 +173,7 @@ impl Parser<'_> {
             name = Some(self.ident()?);
             self.index_type()?;
         }
-        let keys = self.parenthesised(Self::indexed_column)?;
+        let keys = self.parenthesized(Self::indexed_column)?;
         self.index_type()?;
         let on_conflict = self.on_conflict()?;
         Ok(IndexDef {
@@ -203,7 +203,7 @@ impl Parser<'_> {
             });
         }
         if self.eat_word("INDEX") {
-            self.no_if()?;
+            self.reject_if_on_mysql()?;
             let if_exists = self.if_exists();
             let name = self.table_name()?.name;
             let table = match self.is_sqlite() {
@@ -274,7 +274,7 @@ impl Parser<'_> {
         if !self.is_sqlite() && self.eat_word("VIEW") {
             let name = self.table_name()?;
             let columns = match self.is_symbol("(") {
-                true => self.parenthesised(Self::ident)?,
+                true => self.parenthesized(Self::ident)?,
                 false => Vec::new(),
             };
             self.expect_word("AS")?;
@@ -302,7 +302,7 @@ impl Parser<'_> {
     }
 
     /// `FIRST`, `AFTER column`.
-    fn column_place(&mut self) -> Result<Option<Option<Ident>>, DbError> {
+    fn column_position(&mut self) -> Result<Option<Option<Ident>>, DbError> {
         Ok(match () {
             () if self.is_sqlite() => None,
             () if self.eat_word("FIRST") => Some(None),
@@ -320,7 +320,7 @@ impl Parser<'_> {
             self.pos = begin;
             return Ok(vec![self.alter_action()?]);
         }
-        self.parenthesised(|parser| {
+        self.parenthesized(|parser| {
             if let Some(constraint) = parser.constraint()? {
                 return Ok(AlterAction::AddConstraint(constraint));
             }
@@ -331,15 +331,15 @@ impl Parser<'_> {
     }
 
     /// `IF EXISTS` after `DROP ..` of MariaDB.
-    fn dropped(
+    fn drop_action(
         &mut self,
         action: impl FnOnce(Ident) -> AlterAction,
     ) -> Result<AlterAction, DbError> {
-        self.no_if()?;
-        let is_guarded = self.dialect == Dialect::MariaDb && self.if_exists();
+        self.reject_if_on_mysql()?;
+        let is_conditional = self.dialect == Dialect::MariaDb && self.if_exists();
         let action = action(self.ident()?);
-        Ok(match is_guarded {
-            true => AlterAction::IfNeeded(Box::new(action)),
+        Ok(match is_conditional {
+            true => AlterAction::Conditional(Box::new(action)),
             false => action,
         })
     }
@@ -352,7 +352,7 @@ impl Parser<'_> {
             {
                 let constraint = Constraint::Key(self.index_def(None)?);
                 let action = AlterAction::AddConstraint(constraint);
-                return Ok(AlterAction::IfNeeded(Box::new(action)));
+                return Ok(AlterAction::Conditional(Box::new(action)));
             }
             if !self.is_sqlite()
                 && let Some(constraint) = self.constraint()?
@@ -360,13 +360,13 @@ impl Parser<'_> {
                 return Ok(AlterAction::AddConstraint(constraint));
             }
             self.eat_word("COLUMN");
-            self.no_if()?;
-            let is_guarded = self.dialect == Dialect::MariaDb && self.if_not_exists();
+            self.reject_if_on_mysql()?;
+            let is_conditional = self.dialect == Dialect::MariaDb && self.if_not_exists();
             let column = self.column_def()?;
-            let after = self.column_place()?;
+            let after = self.column_position()?;
             let action = AlterAction::AddColumn { column, after };
-            return Ok(match is_guarded {
-                true => AlterAction::IfNeeded(Box::new(action)),
+            return Ok(match is_conditional {
+                true => AlterAction::Conditional(Box::new(action)),
                 false => action,
             });
         }
@@ -376,17 +376,17 @@ impl Parser<'_> {
                     return Ok(AlterAction::DropPrimaryKey);
                 }
                 if self.eat_words(&["FOREIGN", "KEY"]) {
-                    return self.dropped(AlterAction::DropForeignKey);
+                    return self.drop_action(AlterAction::DropForeignKey);
                 }
                 if self.eat_word("INDEX") || self.eat_word("KEY") {
-                    return self.dropped(AlterAction::DropIndex);
+                    return self.drop_action(AlterAction::DropIndex);
                 }
                 if self.is_word("CONSTRAINT") || self.is_word("CHECK") {
                     return self.unsupported("DROP CONSTRAINT");
                 }
             }
             self.eat_word("COLUMN");
-            return self.dropped(AlterAction::DropColumn);
+            return self.drop_action(AlterAction::DropColumn);
         }
         if self.eat_word("RENAME") {
             if self.eat_word("TO") || (!self.is_sqlite() && self.eat_word("AS")) {
@@ -401,7 +401,7 @@ impl Parser<'_> {
                 return Ok(AlterAction::RenameTo(self.table_name()?));
             }
             self.eat_word("COLUMN");
-            self.refuse_if_exists()?;
+            self.reject_if_exists()?;
             let from = self.ident()?;
             self.expect_word("TO")?;
             return Ok(AlterAction::RenameColumn(from, self.ident()?));
@@ -411,21 +411,25 @@ impl Parser<'_> {
         }
         if self.eat_word("MODIFY") {
             self.eat_word("COLUMN");
-            self.refuse_if_exists()?;
+            self.reject_if_exists()?;
             let column = self.column_def()?;
             let name = column.name.clone();
             return Ok(AlterAction::ModifyColumn(
                 name,
                 column,
-                self.column_place()?,
+                self.column_position()?,
             ));
         }
         if self.eat_word("CHANGE") {
             self.eat_word("COLUMN");
-            self.refuse_if_exists()?;
+            self.reject_if_exists()?;
             let old = self.ident()?;
             let column = self.column_def()?;
-            return Ok(AlterAction::ModifyColumn(old, column, self.column_place()?));
+            return Ok(AlterAction::ModifyColumn(
+                old,
+                column,
+                self.column_position()?,
+            ));
         }
         if self.eat_word("ALTER") {
             if self.dialect == Dialect::MySql && (self.is_word("INDEX") || self.is_word("CHECK")) {

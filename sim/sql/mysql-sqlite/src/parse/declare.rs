@@ -7,15 +7,15 @@ use rowlock_model::DbError;
 
 use super::Parser;
 use super::program::Cursor;
-use super::steps::LATER;
+use super::steps::UNPATCHED;
 use crate::errors;
 use crate::parse::ast::{ColumnDef, Control, Ident, Node, NodeKind, Query, Statement, TypeName};
 use crate::parse::lex::TokenKind;
-use crate::plan::program::{Condition, Diagnosis, Handler, Instruction, Into, Signal};
+use crate::plan::program::{Condition, DiagnosticsItem, Handler, Instruction, IntoTarget, Signal};
 
 impl Parser<'_> {
     /// A new variable that can be seen from here on.
-    pub(super) fn variable(&mut self, name: Ident, ty: TypeName) -> usize {
+    pub(super) fn add_variable(&mut self, name: Ident, ty: TypeName) -> usize {
         let draft = self.draft();
         let number = draft.variables.len();
         draft.scope.names.push((Arc::clone(&name.name), number));
@@ -29,7 +29,7 @@ impl Parser<'_> {
 
     /// The `DECLARE`s at the begin of a block; `outside` is what could be seen before: variables,
     /// conditions, cursors.
-    pub(super) fn declarations(&mut self, outside: (usize, usize, usize)) -> Result<(), DbError> {
+    pub(super) fn declarations(&mut self, outer: (usize, usize, usize)) -> Result<(), DbError> {
         let first_handler = self.draft().handlers.len();
         while self.is_word("DECLARE") {
             let offset = self.at();
@@ -43,16 +43,16 @@ impl Parser<'_> {
                     let message = "Cursor declaration after handler declaration";
                     return Err(errors::mysql(1338, "42000", message).at(offset));
                 }
-                self.declare_cursor(outside.2)?;
+                self.declare_cursor(outer.2)?;
             } else {
-                if after_handler || self.draft().cursors.len() > outside.2 {
+                if after_handler || self.draft().cursors.len() > outer.2 {
                     let message =
                         "Variable or condition declaration after cursor or handler declaration";
                     return Err(errors::mysql(1337, "42000", message).at(offset));
                 }
                 match self.is_word_ahead(1, "CONDITION") {
-                    true => self.declare_condition(outside.1)?,
-                    false => self.declare_variables(outside.0, offset)?,
+                    true => self.declare_condition(outer.1)?,
+                    false => self.declare_variables(outer.0, offset)?,
                 }
             }
             self.expect(";")?;
@@ -60,11 +60,11 @@ impl Parser<'_> {
         Ok(())
     }
 
-    fn declare_variables(&mut self, outside: usize, offset: usize) -> Result<(), DbError> {
+    fn declare_variables(&mut self, outer: usize, offset: usize) -> Result<(), DbError> {
         let names = self.list(Self::ident)?;
         let ty = self.type_name()?;
         for (at, name) in names.iter().enumerate() {
-            let own = &self.draft().scope.names[outside..];
+            let own = &self.draft().scope.names[outer..];
             let known = own.iter().any(|(n, _)| n.eq_ignore_ascii_case(&name.name));
             let twice = |other: &Ident| other.name.eq_ignore_ascii_case(&name.name);
             if known || names[..at].iter().any(twice) {
@@ -81,20 +81,20 @@ impl Parser<'_> {
                 end: self.last_end(),
             },
         };
-        let value = self.of_value(value, offset);
+        let value = self.wrap_expr(value, offset);
         for name in names {
-            let number = self.variable(name, ty.clone());
+            let number = self.add_variable(name, ty.clone());
             self.emit(Instruction::Set(number, value.clone()));
         }
         Ok(())
     }
 
-    fn declare_condition(&mut self, outside: usize) -> Result<(), DbError> {
+    fn declare_condition(&mut self, outer: usize) -> Result<(), DbError> {
         let name = self.ident()?;
         self.advance();
         self.expect_word("FOR")?;
         let condition = self.condition()?;
-        let mut own = self.draft().conditions[outside..].iter();
+        let mut own = self.draft().conditions[outer..].iter();
         if own.any(|(n, _)| n.eq_ignore_ascii_case(&name.name)) {
             let message = format!("Duplicate condition: {}", name.name);
             return Err(errors::mysql(1332, "42000", message).at(name.at));
@@ -103,10 +103,10 @@ impl Parser<'_> {
         Ok(())
     }
 
-    fn declare_cursor(&mut self, outside: usize) -> Result<(), DbError> {
+    fn declare_cursor(&mut self, outer: usize) -> Result<(), DbError> {
         let name = self.ident()?;
         self.advance();
-        let mut own = self.draft().cursors[outside..].iter();
+        let mut own = self.draft().cursors[outer..].iter();
         if own.any(|c| c.name.eq_ignore_ascii_case(&name.name)) {
             let message = format!("Duplicate cursor: {}", name.name);
             return Err(errors::mysql(1333, "42000", message).at(name.at));
@@ -117,7 +117,7 @@ impl Parser<'_> {
         self.expect_word("FOR")?;
         let offset = self.at();
         let query: Query = self.query()?;
-        let query = *self.parsed(Statement::Query(Box::new(query)), offset);
+        let query = *self.wrap_statement(Statement::Query(Box::new(query)), offset);
         let draft = self.draft();
         let number = draft.cursors_declared;
         draft.cursors_declared += 1;
@@ -126,7 +126,7 @@ impl Parser<'_> {
             number,
             query,
         });
-        self.emit(Instruction::Declare(number));
+        self.emit(Instruction::DeclareCursor(number));
         Ok(())
     }
 
@@ -153,7 +153,7 @@ impl Parser<'_> {
         let at = self.at();
         let conditions = self.list(Self::condition)?;
         let known = self.draft().handlers[first_of_block..].iter();
-        let known = known.filter(|handler| handler.covers.end == LATER);
+        let known = known.filter(|handler| handler.covers.end == UNPATCHED);
         let mut all: Vec<&Condition> = known.flat_map(|h| &h.conditions).collect();
         for condition in &conditions {
             if all.contains(&condition) {
@@ -162,16 +162,16 @@ impl Parser<'_> {
             }
             all.push(condition);
         }
-        let jump = self.emit(Instruction::Jump(LATER));
-        let body = self.here();
+        let jump = self.emit(Instruction::Jump(UNPATCHED));
+        let body = self.next_address();
         // Labels around the block cannot be seen from here.
         let labels = std::mem::take(&mut self.draft().labels);
-        self.step()?;
+        self.program_statement()?;
         self.draft().labels = labels;
-        self.emit(Instruction::Handled);
-        self.land(&[jump]);
+        self.emit(Instruction::HandlerReturn);
+        self.patch_jumps(&[jump]);
         self.draft().handlers.push(Handler {
-            covers: 0..LATER,
+            covers: 0..UNPATCHED,
             conditions,
             body,
             exits,
@@ -222,12 +222,12 @@ impl Parser<'_> {
             return Err(self.error());
         };
         self.advance();
-        let is_sound = state.len() == 5
+        let is_valid = state.len() == 5
             && !state.starts_with("00")
             && state
                 .bytes()
                 .all(|b| b.is_ascii_digit() || b.is_ascii_uppercase());
-        match is_sound {
+        match is_valid {
             true => Ok(state.into()),
             false => {
                 let message = format!("Bad SQLSTATE: '{state}'");
@@ -237,15 +237,15 @@ impl Parser<'_> {
     }
 
     /// A variable after `INTO`.
-    pub(super) fn target_of_into(&mut self) -> Result<Into, DbError> {
+    pub(super) fn target_variable(&mut self) -> Result<IntoTarget, DbError> {
         if let TokenKind::UserVariable(name) = self.token().kind.clone() {
             self.advance();
-            return Ok(Into::User(name));
+            return Ok(IntoTarget::User(name));
         }
         let name = self.ident()?;
         let scope = self.draft.as_ref().map(|draft| &draft.scope);
         match scope.and_then(|scope| scope.find(&name.name)) {
-            Some(variable) => Ok(Into::Variable(variable)),
+            Some(variable) => Ok(IntoTarget::Variable(variable)),
             None => {
                 let message = format!("Undeclared variable: {}", name.name);
                 Err(errors::mysql(1327, "42000", message).at(name.at))
@@ -254,9 +254,9 @@ impl Parser<'_> {
     }
 
     /// After `SIGNAL` or `RESIGNAL`.
-    pub(super) fn signal(&mut self, again: bool) -> Result<Control, DbError> {
+    pub(super) fn signal(&mut self, is_resignal: bool) -> Result<Control, DbError> {
         let mut signal = Signal {
-            again,
+            is_resignal,
             state: None,
             message: None,
             number: None,
@@ -271,7 +271,7 @@ impl Parser<'_> {
                     return Err(errors::mysql(1646, "HY000", message).at(self.at()));
                 }
             }
-        } else if !again {
+        } else if !is_resignal {
             return Err(self.error());
         }
         if self.eat_word("SET") {
@@ -302,10 +302,10 @@ impl Parser<'_> {
             false => None,
         };
         let items = self.list(|parser| {
-            let to = parser.target_of_into()?;
+            let to = parser.target_variable()?;
             parser.expect("=")?;
             let item = parser.any_word()?.name.to_ascii_uppercase();
-            Ok(Diagnosis { to, item })
+            Ok(DiagnosticsItem { target: to, item })
         })?;
         Ok(Control::GetDiagnostics { condition, items })
     }

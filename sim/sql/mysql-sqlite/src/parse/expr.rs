@@ -15,12 +15,12 @@ impl Parser<'_> {
         let pipes = !self.is_sqlite();
         while self.eat_word("OR") || (pipes && self.eat("||")) {
             let right = self.xor()?;
-            left = self.pair(NodeKind::Or, left, right);
+            left = self.binary_node(NodeKind::Or, left, right);
         }
         Ok(left)
     }
 
-    fn pair(
+    fn binary_node(
         &self,
         make: impl FnOnce(Box<Node>, Box<Node>) -> NodeKind,
         left: Node,
@@ -47,7 +47,7 @@ impl Parser<'_> {
         let mut left = self.and()?;
         while !self.is_sqlite() && self.eat_word("XOR") {
             let right = self.and()?;
-            left = self.pair(NodeKind::Xor, left, right);
+            left = self.binary_node(NodeKind::Xor, left, right);
         }
         Ok(left)
     }
@@ -57,7 +57,7 @@ impl Parser<'_> {
         let ampersands = !self.is_sqlite();
         while self.eat_word("AND") || (ampersands && self.eat("&&")) {
             let right = self.not()?;
-            left = self.pair(NodeKind::And, left, right);
+            left = self.binary_node(NodeKind::And, left, right);
         }
         Ok(left)
     }
@@ -103,7 +103,7 @@ impl Parser<'_> {
         loop {
             if self.is_word("IS") {
                 self.advance();
-                left = self.is_tail(left, at)?;
+                left = self.rest_of_is(left, at)?;
                 continue;
             }
             let Some(op) = self.comparison_operator() else {
@@ -127,12 +127,12 @@ impl Parser<'_> {
                 continue;
             }
             let right = self.mysql_predicate()?;
-            left = self.pair(|l, r| NodeKind::Compare(op, l, r), left, right);
+            left = self.binary_node(|l, r| NodeKind::Compare(op, l, r), left, right);
         }
     }
 
     /// After `IS`.
-    fn is_tail(&mut self, left: Node, at: usize) -> Result<Node, DbError> {
+    fn rest_of_is(&mut self, left: Node, at: usize) -> Result<Node, DbError> {
         let negated = self.eat_word("NOT");
         let expr = Box::new(left);
         let kind = if self.eat_word("NULL") || (!self.is_sqlite() && self.eat_word("UNKNOWN")) {
@@ -179,7 +179,7 @@ impl Parser<'_> {
             self.advance();
         }
         if self.eat_word("IN") {
-            return self.in_tail(left, negated, at);
+            return self.rest_of_in(left, negated, at);
         }
         if self.eat_word("BETWEEN") {
             let low = self.bit_or()?;
@@ -235,7 +235,7 @@ impl Parser<'_> {
     }
 
     /// After `IN`.
-    fn in_tail(&mut self, expr: Node, negated: bool, at: usize) -> Result<Node, DbError> {
+    fn rest_of_in(&mut self, expr: Node, negated: bool, at: usize) -> Result<Node, DbError> {
         let expr = Box::new(expr);
         if !self.is_symbol("(") {
             return match self.is_sqlite() && self.is_name() {
@@ -245,7 +245,7 @@ impl Parser<'_> {
         }
         self.expect("(")?;
         let mut select = None;
-        if self.begins_query() {
+        if self.starts_query() {
             // `IN ((SELECT 1), 2)` begins like a query in parentheses, and is none.
             let (begin, params) = (self.pos, self.params);
             let nested = self.is_symbol("(");
@@ -280,7 +280,7 @@ impl Parser<'_> {
     }
 
     /// Whether a query comes next, perhaps in parentheses.
-    pub(super) fn begins_query(&self) -> bool {
+    pub(super) fn starts_query(&self) -> bool {
         let mut ahead = 0;
         while self.symbol_ahead(ahead, "(") {
             ahead += 1;
@@ -321,7 +321,7 @@ impl Parser<'_> {
             };
             self.advance();
             let right = operand(self)?;
-            left = self.pair(|l, r| NodeKind::Binary(*op, l, r), left, right);
+            left = self.binary_node(|l, r| NodeKind::Binary(*op, l, r), left, right);
         }
     }
 
@@ -363,7 +363,7 @@ impl Parser<'_> {
                 continue;
             }
             let right = self.product()?;
-            left = self.pair(|l, r| NodeKind::Binary(op, l, r), left, right);
+            left = self.binary_node(|l, r| NodeKind::Binary(op, l, r), left, right);
         }
     }
 
@@ -402,7 +402,7 @@ impl Parser<'_> {
             };
             self.advance();
             let right = self.power()?;
-            left = self.pair(|l, r| NodeKind::Binary(op, l, r), left, right);
+            left = self.binary_node(|l, r| NodeKind::Binary(op, l, r), left, right);
         }
     }
 
@@ -415,12 +415,12 @@ impl Parser<'_> {
                     return Ok(left);
                 }
                 let right = self.unary()?;
-                left = self.pair(|l, r| NodeKind::Binary(Binary::BitXor, l, r), left, right);
+                left = self.binary_node(|l, r| NodeKind::Binary(Binary::BitXor, l, r), left, right);
                 continue;
             }
             if self.eat("||") {
                 let right = self.unary()?;
-                left = self.pair(|l, r| NodeKind::Binary(Binary::Concat, l, r), left, right);
+                left = self.binary_node(|l, r| NodeKind::Binary(Binary::Concat, l, r), left, right);
             } else if self.is_symbol("->") || self.is_symbol("->>") {
                 left = self.arrow(left)?;
             } else {
@@ -486,7 +486,7 @@ impl Parser<'_> {
                     return Err(self.error());
                 };
                 let right = self.sqlite_comparison()?;
-                left = self.pair(|l, r| NodeKind::Compare(op, l, r), left, right);
+                left = self.binary_node(|l, r| NodeKind::Compare(op, l, r), left, right);
             } else if self.eat_word("ISNULL") || self.is_word("NOTNULL") {
                 let negated = self.eat_word("NOTNULL");
                 let kind = NodeKind::IsNull {
@@ -495,9 +495,9 @@ impl Parser<'_> {
                 };
                 left = self.node(kind, at);
             } else if self.eat_word("IS") {
-                left = self.is_tail(left, at)?;
+                left = self.rest_of_is(left, at)?;
             } else if self.eat_word("IN") {
-                left = self.in_tail(left, negated, at)?;
+                left = self.rest_of_in(left, negated, at)?;
             } else if self.eat_word("BETWEEN") {
                 let low = self.sqlite_comparison()?;
                 self.expect_word("AND")?;
@@ -538,7 +538,7 @@ impl Parser<'_> {
                 return Ok(left);
             };
             let right = self.sqlite_bits()?;
-            left = self.pair(|l, r| NodeKind::Compare(op, l, r), left, right);
+            left = self.binary_node(|l, r| NodeKind::Compare(op, l, r), left, right);
         }
     }
 

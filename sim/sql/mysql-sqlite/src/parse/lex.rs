@@ -54,12 +54,12 @@ const SYMBOLS: [&str; 32] = [
 ///
 /// # Errors
 /// A syntax error for what is no token or is not terminated, with the tokens before it.
-pub(crate) fn read(text: &str, dialect: Dialect) -> (Vec<Token>, Option<DbError>) {
+pub(crate) fn tokenize(text: &str, dialect: Dialect) -> (Vec<Token>, Option<DbError>) {
     let mut lexer = Lexer {
         text,
         dialect,
         at: 0,
-        executes: false,
+        in_executable_comment: false,
     };
     let mut tokens = Vec::new();
     loop {
@@ -81,11 +81,11 @@ struct Lexer<'t> {
     dialect: Dialect,
     at: usize,
     /// Inside of a comment that is executed.
-    executes: bool,
+    in_executable_comment: bool,
 }
 
 /// Whether the hints of a statement only say how long it may take.
-fn is_time_limit(hints: &str) -> bool {
+fn is_time_limit_hint(hints: &str) -> bool {
     let hints = hints
         .split_once("*/")
         .map_or(hints, |(hints, _)| hints)
@@ -127,7 +127,7 @@ impl Lexer<'_> {
     }
 
     /// White space and comments.
-    fn skip(&mut self) -> Result<(), DbError> {
+    fn skip_trivia(&mut self) -> Result<(), DbError> {
         loop {
             let rest = self.rest();
             let space = rest.len() - rest.trim_start().len();
@@ -147,13 +147,13 @@ impl Lexer<'_> {
             } else if rest.starts_with("/*") {
                 if self.dialect == Dialect::MySql
                     && let Some(hints) = rest.strip_prefix("/*+")
-                    && !is_time_limit(hints)
+                    && !is_time_limit_hint(hints)
                 {
                     return errors::unsupported("an optimizer hint", self.at);
                 }
-                if let Some(text) = self.executable(rest) {
+                if let Some(text) = self.executable_comment_start(rest) {
                     self.at += text;
-                    self.executes = true;
+                    self.in_executable_comment = true;
                     continue;
                 }
                 match rest.find("*/") {
@@ -161,9 +161,9 @@ impl Lexer<'_> {
                     None if self.is_sqlite() => self.at = self.text.len(),
                     None => return Err(self.error(self.at)),
                 }
-            } else if self.executes && rest.starts_with("*/") {
+            } else if self.in_executable_comment && rest.starts_with("*/") {
                 self.at += 2;
-                self.executes = false;
+                self.in_executable_comment = false;
             } else {
                 return Ok(());
             }
@@ -171,7 +171,7 @@ impl Lexer<'_> {
     }
 
     /// Where the text of a comment begins that this server executes (`/*!40101 SET ..*/`).
-    fn executable(&self, rest: &str) -> Option<usize> {
+    fn executable_comment_start(&self, rest: &str) -> Option<usize> {
         let own = self.dialect == Dialect::MariaDb && rest.starts_with("/*M!");
         if self.is_sqlite() || !(own || rest.starts_with("/*!")) {
             return None;
@@ -182,17 +182,17 @@ impl Lexer<'_> {
         if digits < 5 {
             return Some(begin);
         }
-        let wanted: u32 = text[..digits].parse().ok()?;
+        let version: u32 = text[..digits].parse().ok()?;
         let runs = match self.dialect {
             // What only MySQL has is left out.
-            Dialect::MariaDb => own && wanted <= 101_100 || wanted < 50_700,
-            _ => wanted <= 90_704,
+            Dialect::MariaDb => own && version <= 101_100 || version < 50_700,
+            _ => version <= 90_704,
         };
         runs.then_some(begin + digits)
     }
 
     fn next(&mut self) -> Result<Token, DbError> {
-        self.skip()?;
+        self.skip_trivia()?;
         let at = self.at;
         let kind = self.kind()?;
         Ok(Token {
@@ -226,8 +226,8 @@ impl Lexer<'_> {
         match c {
             '\'' => return self.string('\''),
             '"' if !self.is_sqlite() => return self.string('"'),
-            '"' | '`' => return self.quoted(c, c),
-            '[' if self.is_sqlite() => return self.quoted('[', ']'),
+            '"' | '`' => return self.quoted_identifier(c, c),
+            '[' if self.is_sqlite() => return self.quoted_identifier('[', ']'),
             '?' => {
                 self.at += 1;
                 if self.peek(0).is_some_and(|d| d.is_ascii_digit()) {
@@ -236,17 +236,17 @@ impl Lexer<'_> {
                 return Ok(TokenKind::Param);
             }
             '@' if !self.is_sqlite() => return self.variable(),
-            ':' | '@' | '$' if self.is_sqlite() && second.is_some_and(is_word) => {
+            ':' | '@' | '$' if self.is_sqlite() && second.is_some_and(is_word_start) => {
                 return errors::unsupported("a named parameter", at);
             }
             _ => {}
         }
-        if is_word(c) {
+        if is_word_start(c) {
             let word = self.word();
             if !self.is_sqlite()
                 && word.starts_with('_')
                 && self.rest().trim_start().starts_with('\'')
-                && let Some(text) = self.introduced(&word)?
+                && let Some(text) = self.introduced_string(&word)?
             {
                 return Ok(text);
             }
@@ -273,7 +273,7 @@ impl Lexer<'_> {
     }
 
     /// The text after a character set introducer (`_binary 'x'`), if the word is one.
-    fn introduced(&mut self, word: &str) -> Result<Option<TokenKind>, DbError> {
+    fn introduced_string(&mut self, word: &str) -> Result<Option<TokenKind>, DbError> {
         let at = self.at;
         let is_binary = match word.to_ascii_lowercase().as_str() {
             "_binary" => true,
@@ -283,7 +283,7 @@ impl Lexer<'_> {
             }
             _ => return Ok(None),
         };
-        self.skip()?;
+        self.skip_trivia()?;
         let text = self.string('\'')?;
         Ok(Some(match text {
             TokenKind::Text(text) if is_binary => TokenKind::Blob(text.into_bytes()),
@@ -294,7 +294,7 @@ impl Lexer<'_> {
     fn word(&mut self) -> String {
         let rest = self.rest();
         let end = rest
-            .find(|c| !(is_word(c) || char::is_ascii_digit(&c)))
+            .find(|c| !(is_word_start(c) || char::is_ascii_digit(&c)))
             .unwrap_or(rest.len());
         let word = rest[..end].to_owned();
         self.at += end;
@@ -322,7 +322,7 @@ impl Lexer<'_> {
         let rest = self.rest();
         let digits = rest[2..]
             .chars()
-            .take_while(|c| is_word(*c) || c.is_ascii_digit());
+            .take_while(|c| is_word_start(*c) || c.is_ascii_digit());
         let digits: String = digits.collect();
         if digits.is_empty() || !digits.chars().all(|c| matches!(c, '0' | '1')) {
             return None;
@@ -394,7 +394,7 @@ impl Lexer<'_> {
             }
         }
         self.at = i;
-        if self.peek(0).is_some_and(is_word) {
+        if self.peek(0).is_some_and(is_word_start) {
             // `1abc`: a name on MySQL, no token on SQLite.
             return match self.is_sqlite() {
                 true => Err(self.error(start)),
@@ -444,7 +444,7 @@ impl Lexer<'_> {
         Err(self.error(start))
     }
 
-    fn quoted(&mut self, open: char, close: char) -> Result<TokenKind, DbError> {
+    fn quoted_identifier(&mut self, open: char, close: char) -> Result<TokenKind, DbError> {
         let start = self.at;
         let mut out = String::new();
         let mut chars = self.text[start + 1..].char_indices().peekable();
@@ -475,7 +475,7 @@ impl Lexer<'_> {
         }
         let rest = self.rest();
         let end = rest
-            .find(|c| !(is_word(c) || char::is_ascii_digit(&c) || c == '.'))
+            .find(|c| !(is_word_start(c) || char::is_ascii_digit(&c) || c == '.'))
             .unwrap_or(rest.len());
         let name = rest[..end].to_ascii_lowercase();
         self.at += end;
@@ -490,6 +490,6 @@ impl Lexer<'_> {
 }
 
 /// Whether a word may begin with this.
-fn is_word(c: char) -> bool {
+fn is_word_start(c: char) -> bool {
     c.is_ascii_alphabetic() || c == '_' || c == '$' || !c.is_ascii()
 }

@@ -27,10 +27,10 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Dialect};
 
 use crate::errors;
-use crate::plan::program::{Into, Scope};
+use crate::plan::program::{IntoTarget, Scope};
 use ast::{Ident, Statement, TableName};
 use lex::{Token, TokenKind};
-use program::Draft;
+use program::ProgramBuilder;
 pub(super) use program::trigger_row;
 pub(super) use table::COLUMN_OPTIONS;
 
@@ -55,7 +55,7 @@ pub struct Parsed {
 
 impl Parsed {
     /// The text of the statement alone.
-    pub fn own_text(&self) -> &str {
+    pub fn statement_text(&self) -> &str {
         &self.text[self.offset..self.end]
     }
 }
@@ -63,9 +63,9 @@ impl Parsed {
 /// Parses the statements of a text, in order, up to the first syntax error (the servers run those
 /// before it). Empty statements are left out.
 pub fn parse(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
-    let (mut tokens, lexical) = lex::read(text, dialect);
-    if lexical.is_some() {
-        let at = lexical
+    let (mut tokens, lexer_error) = lex::tokenize(text, dialect);
+    if lexer_error.is_some() {
+        let at = lexer_error
             .as_ref()
             .and_then(|e| e.position)
             .unwrap_or(text.len());
@@ -85,23 +85,23 @@ pub fn parse(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
         pos: 0,
         params: 0,
         into: Vec::new(),
-        counts_all: false,
-        begin: 0,
-        lexical,
+        calc_found_rows: false,
+        statement_start: 0,
+        lexer_error,
     };
     let mut statements = Vec::new();
     loop {
         while parser.eat(";") {}
         if parser.is_end() {
-            statements.extend(parser.lexical.take().map(Err));
+            statements.extend(parser.lexer_error.take().map(Err));
             return statements;
         }
         parser.params = 0;
         let offset = parser.at();
-        parser.begin = parser.pos;
+        parser.statement_start = parser.pos;
         parser.draft = None;
-        let tree = parser.whole_statement().and_then(|tree| {
-            if parser.is_symbol(";") || (parser.is_end() && parser.lexical.is_none()) {
+        let tree = parser.top_level_statement().and_then(|tree| {
+            if parser.is_symbol(";") || (parser.is_end() && parser.lexer_error.is_none()) {
                 Ok(tree)
             } else {
                 Err(parser.error())
@@ -128,19 +128,19 @@ struct Parser<'t> {
     /// The same, to be kept.
     source: Arc<str>,
     /// The stored program that is being read.
-    draft: Option<Box<Draft>>,
+    draft: Option<Box<ProgramBuilder>>,
     dialect: Dialect,
     tokens: Vec<Token>,
     pos: usize,
     params: usize,
     /// The variables of the `INTO` of this statement.
-    into: Vec<Into>,
+    into: Vec<IntoTarget>,
     /// `SQL_CALC_FOUND_ROWS` stands in this statement.
-    counts_all: bool,
+    calc_found_rows: bool,
     /// The first token of this statement.
-    begin: usize,
+    statement_start: usize,
     /// Why the tokens end where they end, if that is not the end of the text.
-    lexical: Option<DbError>,
+    lexer_error: Option<DbError>,
 }
 
 impl Parser<'_> {
@@ -178,7 +178,7 @@ impl Parser<'_> {
     /// The syntax error at the next token.
     fn error(&self) -> DbError {
         if self.is_end()
-            && let Some(error) = &self.lexical
+            && let Some(error) = &self.lexer_error
         {
             return error.clone();
         }
@@ -335,8 +335,9 @@ impl Parser<'_> {
             return self.ident().map(Some);
         }
         let word = self.word_ahead(0);
-        let begins_more = word.is_some_and(|word| reserved::is_no_alias(self.dialect, word));
-        match self.is_name() && !begins_more {
+        let starts_clause =
+            word.is_some_and(|word| reserved::requires_as_for_alias(self.dialect, word));
+        match self.is_name() && !starts_clause {
             true => self.ident().map(Some),
             false => Ok(None),
         }
@@ -355,7 +356,7 @@ impl Parser<'_> {
     }
 
     /// `(item, item, ..)`.
-    fn parenthesised<T>(
+    fn parenthesized<T>(
         &mut self,
         item: impl FnMut(&mut Self) -> Result<T, DbError>,
     ) -> Result<Vec<T>, DbError> {
@@ -377,14 +378,14 @@ impl Parser<'_> {
     }
 
     /// A statement with its `INTO`.
-    fn whole_statement(&mut self) -> Result<Statement, DbError> {
+    fn top_level_statement(&mut self) -> Result<Statement, DbError> {
         self.into.clear();
-        self.counts_all = false;
+        self.calc_found_rows = false;
         let mut tree = self.statement()?;
-        if self.counts_all
+        if self.calc_found_rows
             && let Statement::Query(query) = &mut tree
         {
-            query.counts_all = true;
+            query.calc_found_rows = true;
         }
         if !self.into.is_empty() {
             match &mut tree {

@@ -9,7 +9,7 @@ use crate::parse::lex::TokenKind;
 use crate::plan::expr::{FrameBound, IntervalUnit, Unary, WindowFrame};
 
 /// Words that begin a clause, also in front of a parenthesis.
-const BEGINNINGS: [&str; 24] = [
+const CLAUSE_KEYWORDS: [&str; 24] = [
     "SELECT",
     "FROM",
     "WHERE",
@@ -61,7 +61,7 @@ impl Parser<'_> {
             }
             if self.eat_word("BINARY") {
                 let operand = Box::new(self.unary()?);
-                return Ok(self.node(NodeKind::Binarily(operand), at));
+                return Ok(self.node(NodeKind::BinaryCast(operand), at));
             }
         }
         let mut node = self.primary()?;
@@ -80,7 +80,7 @@ impl Parser<'_> {
     }
 
     /// The value of a `DEFAULT` clause, which goes on with other options of the column.
-    pub(super) fn unary_for_default(&mut self) -> Result<Node, DbError> {
+    pub(super) fn default_operand(&mut self) -> Result<Node, DbError> {
         self.primary()
     }
 
@@ -142,7 +142,7 @@ impl Parser<'_> {
     fn in_parentheses(&mut self) -> Result<Node, DbError> {
         let at = self.at();
         self.expect("(")?;
-        if self.begins_query() {
+        if self.starts_query() {
             // `((SELECT 1) + 2)` begins like a query in parentheses, and is none.
             let (begin, params) = (self.pos, self.params);
             let nested = self.is_symbol("(");
@@ -174,7 +174,7 @@ impl Parser<'_> {
             parts.push(self.any_word()?);
         }
         if let [row, column] = &parts[..] {
-            self.note_trigger_row(row, column, false)?;
+            self.record_trigger_row(row, column, false)?;
         }
         Ok(self.node(NodeKind::Name(parts), at))
     }
@@ -240,7 +240,7 @@ impl Parser<'_> {
             }
             "ROW" if call && !self.is_sqlite() => {
                 self.advance();
-                NodeKind::Row(self.parenthesised(Self::expr)?)
+                NodeKind::Row(self.parenthesized(Self::expr)?)
             }
             "DATE" | "TIME" | "TIMESTAMP"
                 if !self.is_sqlite() && matches!(self.token_ahead(1).kind, TokenKind::Text(_)) =>
@@ -322,10 +322,10 @@ impl Parser<'_> {
                     TokenKind::Text(_) | TokenKind::Blob(_)
                 ) =>
             {
-                self.introduced(word)?
+                self.introduced_literal(word)?
             }
             // The functions of windows have reserved names as well.
-            _ if call && !BEGINNINGS.contains(&word) => return self.call(),
+            _ if call && !CLAUSE_KEYWORDS.contains(&word) => return self.call(),
             _ if self.is_reserved(word) => return Err(self.error()),
             // A stored function with its database.
             _ if !self.is_sqlite() && self.symbol_ahead(1, ".") && self.symbol_ahead(3, "(") => {
@@ -341,7 +341,7 @@ impl Parser<'_> {
     }
 
     /// `_charset 'text'`, `_charset 0x..`.
-    fn introduced(&mut self, introducer: &str) -> Result<NodeKind, DbError> {
+    fn introduced_literal(&mut self, introducer: &str) -> Result<NodeKind, DbError> {
         let at = self.at();
         self.advance();
         let charset = introducer[1..].to_ascii_lowercase();
@@ -522,7 +522,7 @@ impl Parser<'_> {
                 self.expect_word("AND")?;
                 (start, self.frame_bound()?)
             }
-            false => (self.frame_bound()?, FrameBound::Current),
+            false => (self.frame_bound()?, FrameBound::CurrentRow),
         };
         if self.is_word("EXCLUDE") {
             return self.unsupported("EXCLUDE in a window");
@@ -536,7 +536,7 @@ impl Parser<'_> {
 
     fn frame_bound(&mut self) -> Result<FrameBound, DbError> {
         if self.eat_words(&["CURRENT", "ROW"]) {
-            return Ok(FrameBound::Current);
+            return Ok(FrameBound::CurrentRow);
         }
         let distance = match self.eat_word("UNBOUNDED") {
             true => None,
@@ -551,10 +551,10 @@ impl Parser<'_> {
             self.expect_word("FOLLOWING")?;
         }
         Ok(match (distance, preceding) {
-            (None, true) => FrameBound::First,
-            (Some(distance), true) => FrameBound::Before(distance),
-            (Some(distance), false) => FrameBound::After(distance),
-            (None, false) => FrameBound::Last,
+            (None, true) => FrameBound::UnboundedPreceding,
+            (Some(distance), true) => FrameBound::Preceding(distance),
+            (Some(distance), false) => FrameBound::Following(distance),
+            (None, false) => FrameBound::UnboundedFollowing,
         })
     }
 

@@ -10,15 +10,15 @@ use crate::errors;
 use crate::parse::ast::{ColumnDef, Ident, Statement};
 use crate::parse::lex::TokenKind;
 use crate::plan::program::{
-    Code, Condition, Direction, Event, Firing, Handler, Instruction, On, ProgramKind, Scope,
-    TriggerRow,
+    Code, Condition, Event, Handler, Instruction, ParameterMode, ProgramKind, Scope, TriggerClause,
+    TriggerRow, TriggerTiming,
 };
 
 /// A program while it is read.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(super) struct ProgramBuilder {
     pub(super) kind: ProgramKind,
-    pub(super) firing: Option<Firing>,
+    pub(super) timing: Option<TriggerTiming>,
     pub(super) instructions: Vec<Instruction>,
     pub(super) variables: Vec<ColumnDef>,
     /// What can be seen from here.
@@ -30,8 +30,8 @@ pub(super) struct Draft {
     pub(super) handlers: Vec<Handler>,
     pub(super) columns: Vec<(TriggerRow, Ident)>,
     /// Where each instruction stands in the text, and where the present one does.
-    pub(super) places: Vec<usize>,
-    pub(super) place: usize,
+    pub(super) offsets: Vec<usize>,
+    pub(super) current_offset: usize,
 }
 
 /// A cursor that can be seen.
@@ -52,11 +52,11 @@ pub(super) struct Label {
     pub(super) leaves: Vec<usize>,
 }
 
-impl Draft {
-    fn new(kind: ProgramKind) -> Draft {
-        Draft {
+impl ProgramBuilder {
+    fn new(kind: ProgramKind) -> ProgramBuilder {
+        ProgramBuilder {
             kind,
-            firing: None,
+            timing: None,
             instructions: Vec::new(),
             variables: Vec::new(),
             scope: Scope::default(),
@@ -66,8 +66,8 @@ impl Draft {
             labels: Vec::new(),
             handlers: Vec::new(),
             columns: Vec::new(),
-            places: Vec::new(),
-            place: 0,
+            offsets: Vec::new(),
+            current_offset: 0,
         }
     }
 }
@@ -97,7 +97,7 @@ impl Parser<'_> {
         }
         let if_not_exists = self.if_not_exists();
         let name = self.table_name()?;
-        self.draft = Some(Box::new(Draft::new(kind)));
+        self.draft = Some(Box::new(ProgramBuilder::new(kind)));
         let code = self.program(name);
         self.draft = None;
         Ok(Some(Statement::CreateProgram {
@@ -123,7 +123,7 @@ impl Parser<'_> {
     ///
     /// # Panics
     /// If none is.
-    pub(super) fn draft(&mut self) -> &mut Draft {
+    pub(super) fn draft(&mut self) -> &mut ProgramBuilder {
         self.draft.as_mut().expect("inside of a program")
     }
 
@@ -133,7 +133,7 @@ impl Parser<'_> {
         let mut returns = None;
         let mut on = None;
         let mut deterministic = false;
-        let mut head_lines = 0;
+        let mut header_lines = 0;
         if kind == ProgramKind::Trigger {
             on = Some(self.trigger_table()?);
         } else {
@@ -150,10 +150,10 @@ impl Parser<'_> {
                     options: Vec::new(),
                 });
             }
-            (deterministic, head_lines) = self.characteristics()?;
+            (deterministic, header_lines) = self.characteristics()?;
         }
         let at = self.at();
-        self.step()?;
+        self.program_statement()?;
         let body = self.text[at..self.last_end()].into();
         let draft = self.draft();
         if let Some(on) = &mut on {
@@ -166,19 +166,19 @@ impl Parser<'_> {
             variables: std::mem::take(&mut draft.variables),
             returns,
             deterministic,
-            on,
+            trigger: on,
             instructions: std::mem::take(&mut draft.instructions),
             handlers: std::mem::take(&mut draft.handlers),
-            cursors: draft.cursors_declared,
-            places: std::mem::take(&mut draft.places),
-            begin: at,
-            head_lines,
+            cursor_count: draft.cursors_declared,
+            offsets: std::mem::take(&mut draft.offsets),
+            body_offset: at,
+            header_lines,
             body,
         })
     }
 
     /// `BEFORE INSERT ON t FOR EACH ROW [FOLLOWS other]`.
-    fn trigger_table(&mut self) -> Result<On, DbError> {
+    fn trigger_table(&mut self) -> Result<TriggerClause, DbError> {
         let before = self.eat_word("BEFORE");
         if !before {
             self.expect_word("AFTER")?;
@@ -203,25 +203,25 @@ impl Parser<'_> {
             Some(follows) => Some((follows, self.ident()?)),
             None => None,
         };
-        let firing = Firing { before, event };
-        self.draft().firing = Some(firing);
-        Ok(On {
+        let timing = TriggerTiming { before, event };
+        self.draft().timing = Some(timing);
+        Ok(TriggerClause {
             table,
-            firing,
+            timing,
             order,
             columns: Vec::new(),
         })
     }
 
     /// `[IN | OUT | INOUT] name type`.
-    fn parameter(&mut self) -> Result<Direction, DbError> {
+    fn parameter(&mut self) -> Result<ParameterMode, DbError> {
         let direction = match () {
-            () if self.draft().kind == ProgramKind::Function => Direction::In,
-            () if self.eat_word("OUT") => Direction::Out,
-            () if self.eat_word("INOUT") => Direction::InOut,
+            () if self.draft().kind == ProgramKind::Function => ParameterMode::In,
+            () if self.eat_word("OUT") => ParameterMode::Out,
+            () if self.eat_word("INOUT") => ParameterMode::InOut,
             () => {
                 self.eat_word("IN");
-                Direction::In
+                ParameterMode::In
             }
         };
         let name = self.ident()?;
@@ -230,7 +230,7 @@ impl Parser<'_> {
             return Err(errors::mysql(1330, "42000", message).at(name.at));
         }
         let ty = self.type_name()?;
-        self.variable(name, ty);
+        self.add_variable(name, ty);
         Ok(direction)
     }
 
@@ -264,13 +264,13 @@ impl Parser<'_> {
     }
 
     /// A mention of `OLD.c` or `NEW.c`: there is such a row, and it may be set.
-    pub(super) fn note_trigger_row(
+    pub(super) fn record_trigger_row(
         &mut self,
         row: &Ident,
         column: &Ident,
         sets: bool,
     ) -> Result<(), DbError> {
-        let Some(firing) = self.draft.as_ref().and_then(|draft| draft.firing) else {
+        let Some(timing) = self.draft.as_ref().and_then(|draft| draft.timing) else {
             return Ok(());
         };
         let Some(which) = trigger_row(&row.name) else {
@@ -281,11 +281,11 @@ impl Parser<'_> {
             TriggerRow::New => Event::Delete,
         };
         let name = row.name.to_uppercase();
-        if firing.event == missing && !(sets && which == TriggerRow::Old) {
+        if timing.event == missing && !(sets && which == TriggerRow::Old) {
             let message = format!("There is no {name} row in on {} trigger", missing.name());
             return Err(errors::mysql(1363, "HY000", message).at(row.at));
         }
-        if sets && (which == TriggerRow::Old || !firing.before) {
+        if sets && (which == TriggerRow::Old || !timing.before) {
             let when = match which {
                 TriggerRow::Old => "",
                 TriggerRow::New => "after ",
@@ -298,12 +298,16 @@ impl Parser<'_> {
     }
 
     /// What a program that is part of a statement may not do, is refused as the server does.
-    pub(super) fn check_step(&self, statement: &Statement, at: usize) -> Result<(), DbError> {
+    pub(super) fn check_allowed_in_program(
+        &self,
+        statement: &Statement,
+        at: usize,
+    ) -> Result<(), DbError> {
         use crate::parse::ast::Control as C;
         let Some(draft) = &self.draft else {
             return Ok(());
         };
-        let refuse =
+        let reject =
             |number, state, message: String| Err(errors::mysql(number, state, message).at(at));
         let word = match statement {
             Statement::Control(C::LockTables(_)) => Some("LOCK"),
@@ -313,35 +317,35 @@ impl Parser<'_> {
         };
         if let Some(word) = word {
             let message = format!("{word} is not allowed in stored procedures");
-            return refuse(1314, "0A000", message);
+            return reject(1314, "0A000", message);
         }
         let what = match draft.kind {
             ProgramKind::Procedure => return Ok(()),
             ProgramKind::Function => "function",
             ProgramKind::Trigger => "trigger",
         };
-        let answers = match statement {
+        let returns_rows = match statement {
             Statement::Query(query) => query.into.is_empty(),
             Statement::Control(control) => matches!(control, C::Show(_) | C::Explain(_)),
             _ => false,
         };
-        if answers {
+        if returns_rows {
             let message = format!("Not allowed to return a result set from a {what}");
-            return refuse(1415, "0A000", message);
+            return reject(1415, "0A000", message);
         }
         if let Statement::Control(C::Flush(..)) = statement {
             let message = "FLUSH is not allowed in stored function or trigger";
-            return refuse(1336, "0A000", message.to_owned());
+            return reject(1336, "0A000", message.to_owned());
         }
         if let Statement::Control(
             C::Prepare { .. } | C::Execute { .. } | C::ExecuteImmediate { .. } | C::Deallocate(_),
         ) = statement
         {
             let message = "Dynamic SQL is not allowed in stored function or trigger";
-            return refuse(1336, "0A000", message.to_owned());
+            return reject(1336, "0A000", message.to_owned());
         }
-        match statement.commits() {
-            true => Err(errors::no_commit_inside(self.dialect).at(at)),
+        match statement.ends_transaction() {
+            true => Err(errors::commit_not_allowed(self.dialect).at(at)),
             false => Ok(()),
         }
     }

@@ -61,7 +61,7 @@ pub(super) fn is_reserved(dialect: Dialect, word: &str) -> bool {
 }
 
 /// Whether a name is no alias if it stands there without `AS`.
-pub(super) fn is_no_alias(dialect: Dialect, word: &str) -> bool {
+pub(super) fn requires_as_for_alias(dialect: Dialect, word: &str) -> bool {
     let words = match dialect {
         Dialect::Sqlite => SQLITE_NO_ALIAS,
         Dialect::MariaDb => "WINDOW LATERAL",

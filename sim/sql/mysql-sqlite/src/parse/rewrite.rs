@@ -28,13 +28,13 @@ const BEFORE_TABLE: [&str; 8] = [
 ];
 
 /// A name in quotation marks.
-fn quoted(name: &str) -> String {
+fn quote_identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 impl<'t> Tokens<'t> {
-    fn of(text: &'t str) -> Tokens<'t> {
-        let (list, _) = lex::read(text, Dialect::Sqlite);
+    fn new(text: &'t str) -> Tokens<'t> {
+        let (list, _) = lex::tokenize(text, Dialect::Sqlite);
         Tokens { text, list }
     }
 
@@ -64,15 +64,15 @@ impl<'t> Tokens<'t> {
     }
 
     /// The text with other words at some places, which ascend.
-    fn with(&self, places: &[usize], new: &str, always_quoted: bool) -> String {
+    fn replace_tokens(&self, positions: &[usize], new: &str, always_quoted: bool) -> String {
         let mut out = String::with_capacity(self.text.len());
         let mut done = 0;
-        for place in places {
-            let token = &self.list[*place];
+        for position in positions {
+            let token = &self.list[*position];
             out.push_str(&self.text[done..token.at]);
             let was_quoted = matches!(token.kind, TokenKind::Word { quote: Some(_), .. });
             match always_quoted || was_quoted {
-                true => out.push_str(&quoted(new)),
+                true => out.push_str(&quote_identifier(new)),
                 false => out.push_str(new),
             }
             done = token.end;
@@ -82,7 +82,7 @@ impl<'t> Tokens<'t> {
     }
 
     /// The place behind the parenthesis that closes the one at `open`.
-    fn behind_group(&self, open: usize) -> usize {
+    fn after_parentheses(&self, open: usize) -> usize {
         let mut depth = 0;
         for at in open..self.list.len() {
             if self.is_symbol(at, "(") {
@@ -103,12 +103,12 @@ impl<'t> Tokens<'t> {
         let open = (0..self.list.len())
             .find(|at| self.is_symbol(*at, "("))
             .unwrap_or(self.list.len());
-        let end = self.behind_group(open);
+        let end = self.after_parentheses(open);
         let mut starts = vec![open + 1];
         let mut at = open + 1;
         while at + 1 < end {
             if self.is_symbol(at, "(") {
-                at = self.behind_group(at);
+                at = self.after_parentheses(at);
                 continue;
             }
             if self.is_symbol(at, ",") {
@@ -126,18 +126,24 @@ impl<'t> Tokens<'t> {
 
     /// The places of a column in an expression or a list of names, from `at` to `end`. `own` says whether
     /// the table is the one with that column; else only what refers to `table` counts.
-    fn of_column(&self, span: (usize, usize), own: bool, table: &str, column: &str) -> Vec<usize> {
+    fn column_references(
+        &self,
+        span: (usize, usize),
+        own: bool,
+        table: &str,
+        column: &str,
+    ) -> Vec<usize> {
         let (mut at, end) = span;
-        let mut places = Vec::new();
+        let mut positions = Vec::new();
         while at < end {
             if self.word(at) == "REFERENCES" {
                 let group = at + 2;
                 if self.is_symbol(group, "(") {
-                    let behind = self.behind_group(group);
+                    let after = self.after_parentheses(group);
                     if self.is_name(at + 1, table) {
-                        places.extend((group..behind).filter(|at| self.is_name(*at, column)));
+                        positions.extend((group..after).filter(|at| self.is_name(*at, column)));
                     }
-                    at = behind;
+                    at = after;
                 } else {
                     at = group;
                 }
@@ -146,17 +152,17 @@ impl<'t> Tokens<'t> {
             let before = self.word(Self::before(at));
             let is_other = before == "CONSTRAINT" || before == "COLLATE";
             if own && self.is_name(at, column) && !is_other && !self.is_symbol(at + 1, "(") {
-                places.push(at);
+                positions.push(at);
             }
             at += 1;
         }
-        places
+        positions
     }
 }
 
 /// What `sqlite_master` keeps of a `CREATE` statement: neither `TEMP` nor `IF NOT EXISTS` nor the schema.
-pub fn stored(text: &str) -> String {
-    let tokens = Tokens::of(text);
+pub fn normalize_create(text: &str) -> String {
+    let tokens = Tokens::new(text);
     let mut at = 1;
     let mut head = "CREATE ".to_owned();
     while ["TEMP", "TEMPORARY"].contains(&&*tokens.word(at)) {
@@ -184,15 +190,15 @@ pub fn stored(text: &str) -> String {
 
 /// Whether a text has this name anywhere.
 pub fn mentions(text: &str, name: &str) -> bool {
-    let tokens = Tokens::of(text);
+    let tokens = Tokens::new(text);
     (0..tokens.list.len()).any(|at| tokens.is_name(at, name))
 }
 
 /// A text of any object after a table was renamed; `None` if it cannot be told whether a name in it is that
 /// of the table.
-pub fn table_renamed(text: &str, old: &str, new: &str) -> Option<String> {
-    let tokens = Tokens::of(text);
-    let mut places = Vec::new();
+pub fn rename_table(text: &str, old: &str, new: &str) -> Option<String> {
+    let tokens = Tokens::new(text);
+    let mut positions = Vec::new();
     for at in 0..tokens.list.len() {
         if !tokens.is_name(at, old) {
             continue;
@@ -201,7 +207,7 @@ pub fn table_renamed(text: &str, old: &str, new: &str) -> Option<String> {
         let is_table = BEFORE_TABLE.contains(&&*tokens.word(before))
             || (tokens.is_symbol(at + 1, ".") && !tokens.is_symbol(before, "."));
         if is_table {
-            places.push(at);
+            positions.push(at);
         } else if tokens.is_symbol(before, ",") && tokens.word(0) == "CREATE" {
             let is_query = ["VIEW", "TRIGGER"].contains(&&*tokens.word(1));
             if is_query {
@@ -209,86 +215,82 @@ pub fn table_renamed(text: &str, old: &str, new: &str) -> Option<String> {
             }
         }
     }
-    Some(tokens.with(&places, new, true))
+    Some(tokens.replace_tokens(&positions, new, true))
 }
 
 /// The text of a table after a column was renamed. `own` says whether it is the table with that column; else
 /// only foreign keys that refer to `table` mention it.
-pub fn column_renamed(
+pub fn rename_column(
     text: &str,
     own: bool,
     table: &str,
     (old, new): (&str, &str),
     always_quoted: bool,
 ) -> String {
-    let tokens = Tokens::of(text);
+    let tokens = Tokens::new(text);
     let (starts, end) = tokens.definitions();
-    let mut places = Vec::new();
+    let mut positions = Vec::new();
     for (i, start) in starts.iter().enumerate() {
-        let behind = starts.get(i + 1).map_or(end, |next| next - 1);
+        let after = starts.get(i + 1).map_or(end, |next| next - 1);
         let mut from = *start;
         if tokens.is_column(*start) {
             if own && tokens.is_name(*start, old) {
-                places.push(*start);
+                positions.push(*start);
             }
             from += 1;
-            while from < behind && !COLUMN_OPTIONS.contains(&&*tokens.word(from)) {
+            while from < after && !COLUMN_OPTIONS.contains(&&*tokens.word(from)) {
                 from += 1;
             }
         }
-        places.extend(tokens.of_column((from, behind), own, table, old));
+        positions.extend(tokens.column_references((from, after), own, table, old));
     }
-    tokens.with(&places, new, always_quoted)
+    tokens.replace_tokens(&positions, new, always_quoted)
 }
 
 /// The text of an index after a column of its table was renamed.
-pub fn column_of_index_renamed(
-    text: &str,
-    (old, new): (&str, &str),
-    always_quoted: bool,
-) -> String {
-    let tokens = Tokens::of(text);
+pub fn rename_index_column(text: &str, (old, new): (&str, &str), always_quoted: bool) -> String {
+    let tokens = Tokens::new(text);
     let open = (0..tokens.list.len())
         .find(|at| tokens.is_symbol(*at, "("))
         .unwrap_or(tokens.list.len());
-    let places = tokens.of_column((open, tokens.list.len()), true, "", old);
-    tokens.with(&places, new, always_quoted)
+    let positions = tokens.column_references((open, tokens.list.len()), true, "", old);
+    tokens.replace_tokens(&positions, new, always_quoted)
 }
 
 /// The text of a table without one of its columns.
-pub fn column_dropped(text: &str, column: &str) -> String {
-    let tokens = Tokens::of(text);
+pub fn drop_column(text: &str, column: &str) -> String {
+    let tokens = Tokens::new(text);
     let (starts, end) = tokens.definitions();
-    let is_it = |start: &usize| tokens.is_column(*start) && tokens.is_name(*start, column);
-    let Some(place) = starts.iter().position(is_it) else {
+    let is_dropped = |start: &usize| tokens.is_column(*start) && tokens.is_name(*start, column);
+    let Some(position) = starts.iter().position(is_dropped) else {
         return text.to_owned();
     };
     let columns = starts.iter().filter(|s| tokens.is_column(**s)).count();
-    let start = &tokens.list[starts[place]];
-    let next = starts.get(place + 1).map(|next| &tokens.list[*next]);
+    let start = &tokens.list[starts[position]];
+    let next = starts.get(position + 1).map(|next| &tokens.list[*next]);
     match next {
-        Some(next) if place + 1 < columns => {
+        Some(next) if position + 1 < columns => {
             format!("{}{}", &text[..start.at], &text[next.at..])
         }
         // The last column goes with the comma in front of it, up to what follows the columns.
         _ => {
-            let comma = &tokens.list[starts[place] - 1];
-            let behind = match starts.get(place + 1) {
+            let comma = &tokens.list[starts[position] - 1];
+            let after = match starts.get(position + 1) {
                 Some(next) => &tokens.list[next - 1],
                 None => &tokens.list[end],
             };
-            format!("{}{}", &text[..comma.at], &text[behind.at..])
+            format!("{}{}", &text[..comma.at], &text[after.at..])
         }
     }
 }
 
 /// The text of a table with one more column, whose definition is given as it was written.
-pub fn column_added(text: &str, definition: &str) -> String {
-    let tokens = Tokens::of(text);
+pub fn add_column(text: &str, definition: &str) -> String {
+    let tokens = Tokens::new(text);
     let (starts, end) = tokens.definitions();
     // In front of the constraints of the table, which cannot stand before a column.
-    let behind = starts.iter().find(|start| !tokens.is_column(**start));
-    let at = match behind {
+    let after = starts.iter().find(|start| !tokens.is_column(**start));
+    let at = match after {
         Some(start) => tokens.list[start - 1].at,
         None => tokens.list[end].at,
     };

@@ -3,9 +3,11 @@
 use rowlock_model::{DbError, Dialect};
 
 use super::Parser;
-use crate::parse::ast::{Body, Cte, Hint, Item, JoinKind, Locking, Node, Query, Select, TableRef};
+use crate::parse::ast::{
+    Body, Cte, Hint, JoinKind, LockingClause, Node, Query, Select, SelectItem, TableRef,
+};
 use crate::parse::lex::TokenKind;
-use crate::plan::query::{HintKind, LockClause, OnBusy, SetOp, Strength};
+use crate::plan::query::{HintKind, LockClause, LockStrength, LockWaitPolicy, SetOp};
 
 /// Words between `SELECT` and its list that change nothing of its rows.
 const MODIFIERS: [&str; 6] = [
@@ -18,7 +20,7 @@ const MODIFIERS: [&str; 6] = [
 ];
 
 /// `SELECT STRAIGHT_JOIN`: every join as if `STRAIGHT_JOIN` stood there, commas included.
-fn read_in_order(list: Vec<TableRef>) -> Vec<TableRef> {
+fn force_join_order(list: Vec<TableRef>) -> Vec<TableRef> {
     fn straight(item: TableRef) -> TableRef {
         match item {
             TableRef::Join {
@@ -81,7 +83,7 @@ impl Parser<'_> {
             offset: None,
             locks: Vec::new(),
             into: Vec::new(),
-            counts_all: false,
+            calc_found_rows: false,
             at,
             end: at,
         };
@@ -94,7 +96,7 @@ impl Parser<'_> {
             query.offset = offset;
         }
         self.eat_into()?;
-        while let Some(lock) = self.locking()? {
+        while let Some(lock) = self.locking_clause()? {
             query.locks.push(lock);
         }
         self.eat_into()?;
@@ -123,7 +125,7 @@ impl Parser<'_> {
             return Err(self.error());
         }
         self.advance();
-        self.into = self.list(Self::target_of_into)?;
+        self.into = self.list(Self::target_variable)?;
         Ok(())
     }
 
@@ -146,7 +148,7 @@ impl Parser<'_> {
         let list = self.list(|parser| {
             let name = parser.ident()?;
             let columns = match parser.is_symbol("(") {
-                true => parser.parenthesised(Self::ident)?,
+                true => parser.parenthesized(Self::ident)?,
                 false => Vec::new(),
             };
             parser.expect_word("AS")?;
@@ -225,7 +227,7 @@ impl Parser<'_> {
             let at = self.at();
             let name = self.table_name()?;
             return Ok(Body::Select(Box::new(Select {
-                items: vec![Item::Star(None, at)],
+                items: vec![SelectItem::Star(None, at)],
                 from: vec![TableRef::Table {
                     name,
                     alias: None,
@@ -240,7 +242,7 @@ impl Parser<'_> {
                 if !parser.is_sqlite() && parser.dialect == Dialect::MySql {
                     parser.expect_word("ROW")?;
                 }
-                parser.parenthesised(Self::expr)
+                parser.parenthesized(Self::expr)
             })?;
             return Ok(Body::Values(rows));
         }
@@ -256,7 +258,7 @@ impl Parser<'_> {
         };
         let mut in_order = false;
         while self.select_modifier(&mut select, &mut in_order)? {}
-        select.items = self.items()?;
+        select.items = self.select_list()?;
         self.eat_into()?;
         if self.eat_word("FROM") {
             if !self.is_sqlite() && self.eat_word("DUAL") {
@@ -265,7 +267,7 @@ impl Parser<'_> {
                 select.from = self.list(Self::table_ref)?;
             }
             if in_order {
-                select.from = read_in_order(std::mem::take(&mut select.from));
+                select.from = force_join_order(std::mem::take(&mut select.from));
             }
         }
         if self.eat_word("WHERE") {
@@ -276,8 +278,8 @@ impl Parser<'_> {
             if self.dialect == Dialect::MariaDb && (self.is_word("ASC") || self.is_word("DESC")) {
                 return self.unsupported("GROUP BY with a direction");
             }
-            let sums = self.dialect == Dialect::MariaDb || self.is_word_ahead(1, "ROLLUP");
-            if !self.is_sqlite() && sums && self.eat_word("WITH") {
+            let may_be_rollup = self.dialect == Dialect::MariaDb || self.is_word_ahead(1, "ROLLUP");
+            if !self.is_sqlite() && may_be_rollup && self.eat_word("WITH") {
                 if self.dialect == Dialect::MariaDb && self.is_word("CUBE") {
                     let message = "This version of MariaDB doesn't yet support 'CUBE'";
                     return Err(crate::errors::mysql(1235, "42000", message).at(self.at()));
@@ -320,20 +322,20 @@ impl Parser<'_> {
             *in_order = true;
             return Ok(true);
         }
-        let of_mariadb: &[&str] = match self.dialect {
+        let mariadb_modifiers: &[&str] = match self.dialect {
             Dialect::MariaDb => &["SQL_CACHE"],
             _ => &[],
         };
-        let known = MODIFIERS.iter().chain(of_mariadb);
+        let known = MODIFIERS.iter().chain(mariadb_modifiers);
         let Some(word) = known.copied().find(|word| self.is_word(word)) else {
             return Ok(false);
         };
         if word == "SQL_CALC_FOUND_ROWS" {
             // Only parentheses before the `SELECT` that it belongs to.
-            let before = self.tokens[self.begin..self.pos].iter();
+            let before = self.tokens[self.statement_start..self.pos].iter();
             let mut before = before.skip_while(|token| token.kind == TokenKind::Symbol("("));
             let is_first = before.next().is_some_and(|token| token.at == select.at);
-            let begins = |word: &str| match &self.tokens[self.begin].kind {
+            let begins = |word: &str| match &self.tokens[self.statement_start].kind {
                 TokenKind::Word { text, .. } => text.eq_ignore_ascii_case(word),
                 _ => false,
             };
@@ -344,7 +346,7 @@ impl Parser<'_> {
                 let message = "Incorrect usage/placement of 'SQL_CALC_FOUND_ROWS'";
                 return Err(crate::errors::mysql(1234, "42000", message).at(self.at()));
             }
-            self.counts_all = true;
+            self.calc_found_rows = true;
         }
         self.advance();
         select.modifiers.push(word);
@@ -352,11 +354,11 @@ impl Parser<'_> {
     }
 
     /// A select list.
-    pub(super) fn items(&mut self) -> Result<Vec<Item>, DbError> {
+    pub(super) fn select_list(&mut self) -> Result<Vec<SelectItem>, DbError> {
         self.list(|parser| {
             let at = parser.at();
             if parser.eat("*") {
-                return Ok(Item::Star(None, at));
+                return Ok(SelectItem::Star(None, at));
             }
             if matches!(parser.token().kind, TokenKind::Word { .. })
                 && parser.symbol_ahead(1, ".")
@@ -365,7 +367,7 @@ impl Parser<'_> {
                 let name = parser.any_word()?;
                 parser.advance();
                 parser.advance();
-                return Ok(Item::Star(Some(name), at));
+                return Ok(SelectItem::Star(Some(name), at));
             }
             let expr = parser.expr()?;
             let alias = match &parser.token().kind {
@@ -380,7 +382,7 @@ impl Parser<'_> {
                 }
                 _ => parser.alias()?,
             };
-            Ok(Item::Expr(expr, alias))
+            Ok(SelectItem::Expr(expr, alias))
         })
     }
 
@@ -426,7 +428,7 @@ impl Parser<'_> {
             } else if self.eat_word("ON") {
                 on = Some(self.expr()?);
             } else if self.eat_word("USING") {
-                using = self.parenthesised(Self::ident)?;
+                using = self.parenthesized(Self::ident)?;
             } else if !self.is_sqlite() && matches!(kind, JoinKind::Left | JoinKind::Right) {
                 return Err(self.error());
             }
@@ -471,7 +473,7 @@ impl Parser<'_> {
                 .at(at));
             }
             let columns = match self.is_symbol("(") && !self.is_sqlite() {
-                true => self.parenthesised(Self::ident)?,
+                true => self.parenthesized(Self::ident)?,
                 false => Vec::new(),
             };
             return Ok(TableRef::Derived {
@@ -509,7 +511,7 @@ impl Parser<'_> {
     /// Whether the parenthesis so far ahead holds a query, and not a join that begins with a derived table.
     fn encloses_query(&self, open: usize) -> bool {
         if !self.symbol_ahead(open + 1, "(") {
-            return self.begins_query();
+            return self.starts_query();
         }
         let (mut after, mut depth) = (open + 2, 1);
         while depth > 0 && self.token_ahead(after).kind != crate::parse::lex::TokenKind::End {
@@ -530,13 +532,13 @@ impl Parser<'_> {
                 hints.push(Hint {
                     kind: HintKind::Force,
                     names: vec![self.ident()?],
-                    all: false,
+                    not_indexed: false,
                 });
             } else if self.eat_words(&["NOT", "INDEXED"]) {
                 hints.push(Hint {
                     kind: HintKind::Ignore,
                     names: Vec::new(),
-                    all: true,
+                    not_indexed: true,
                 });
             }
             return Ok(hints);
@@ -568,24 +570,24 @@ impl Parser<'_> {
             hints.push(Hint {
                 kind,
                 names,
-                all: false,
+                not_indexed: false,
             });
         }
     }
 
     /// One locking clause. MariaDB has neither `FOR SHARE` nor `OF`, MySQL no `WAIT n`.
-    fn locking(&mut self) -> Result<Option<Locking>, DbError> {
+    fn locking_clause(&mut self) -> Result<Option<LockingClause>, DbError> {
         if self.is_sqlite() {
             return Ok(None);
         }
         let at = self.at();
         let mysql = self.dialect == Dialect::MySql;
-        let (strength, old) = if self.eat_words(&["LOCK", "IN", "SHARE", "MODE"]) {
-            (Strength::Share, true)
+        let (strength, is_legacy_syntax) = if self.eat_words(&["LOCK", "IN", "SHARE", "MODE"]) {
+            (LockStrength::Share, true)
         } else if self.eat_words(&["FOR", "UPDATE"]) {
-            (Strength::Update, false)
+            (LockStrength::Update, false)
         } else if mysql && self.eat_words(&["FOR", "SHARE"]) {
-            (Strength::Share, false)
+            (LockStrength::Share, false)
         } else if self.eat_word("FOR") {
             // It is the word behind it that is wrong.
             return Err(self.error());
@@ -593,22 +595,25 @@ impl Parser<'_> {
             return Ok(None);
         };
         let mut of = Vec::new();
-        if mysql && !old && self.eat_word("OF") {
+        if mysql && !is_legacy_syntax && self.eat_word("OF") {
             of = self.list(Self::ident)?;
         }
-        let mut busy = OnBusy::Wait;
-        if !(mysql && old) {
+        let mut busy = LockWaitPolicy::Wait;
+        if !(mysql && is_legacy_syntax) {
             if self.eat_word("NOWAIT") {
-                busy = OnBusy::Fail;
+                busy = LockWaitPolicy::Fail;
             } else if self.eat_words(&["SKIP", "LOCKED"]) {
-                busy = OnBusy::Skip;
+                busy = LockWaitPolicy::Skip;
             } else if !mysql && self.eat_word("WAIT") {
                 let seconds = self.number()?;
-                busy = OnBusy::WaitSeconds(u32::try_from(seconds).unwrap_or(u32::MAX));
+                busy = LockWaitPolicy::WaitSeconds(u32::try_from(seconds).unwrap_or(u32::MAX));
             }
         }
-        Ok(Some(Locking {
-            clause: LockClause { strength, busy },
+        Ok(Some(LockingClause {
+            clause: LockClause {
+                strength,
+                wait_policy: busy,
+            },
             of,
             at,
         }))

@@ -3,7 +3,7 @@
 use rowlock_model::DbError;
 
 use super::Parser;
-use crate::parse::ast::{Filter, Show};
+use crate::parse::ast::{Show, ShowFilter};
 use crate::parse::lex::TokenKind;
 
 impl Parser<'_> {
@@ -81,9 +81,9 @@ impl Parser<'_> {
     }
 
     /// `LIKE 'pattern'`, `WHERE column = 'text'`.
-    fn filter(&mut self) -> Result<Option<Filter>, DbError> {
+    fn filter(&mut self) -> Result<Option<ShowFilter>, DbError> {
         if !self.eat_word("WHERE") {
-            return Ok(self.pattern()?.map(Filter::Like));
+            return Ok(self.pattern()?.map(ShowFilter::Like));
         }
         let column = self.ident()?;
         if !self.eat("=") || !matches!(self.token().kind, TokenKind::Text(_)) {
@@ -96,7 +96,7 @@ impl Parser<'_> {
         {
             return self.unsupported("this condition in SHOW");
         }
-        Ok(Some(Filter::Equals(column, text)))
+        Ok(Some(ShowFilter::Equals(column, text)))
     }
 
     /// A text in quotes.

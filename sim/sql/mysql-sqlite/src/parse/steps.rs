@@ -13,42 +13,42 @@ use crate::plan::expr::Compare;
 use crate::plan::program::{Instruction, ProgramKind};
 
 /// Where a jump goes that is not known yet.
-pub(super) const LATER: usize = usize::MAX;
+pub(super) const UNPATCHED: usize = usize::MAX;
 
 impl Parser<'_> {
-    pub(super) fn here(&mut self) -> usize {
+    pub(super) fn next_address(&mut self) -> usize {
         self.draft().instructions.len()
     }
 
     pub(super) fn emit(&mut self, instruction: Instruction) -> usize {
         let draft = self.draft();
-        draft.places.push(draft.place);
+        draft.offsets.push(draft.current_offset);
         draft.instructions.push(instruction);
-        self.here() - 1
+        self.next_address() - 1
     }
 
     /// The jumps at `from` go here.
-    pub(super) fn land(&mut self, from: &[usize]) {
-        let here = self.here();
+    pub(super) fn patch_jumps(&mut self, from: &[usize]) {
+        let here = self.next_address();
         for at in from {
             match &mut self.draft().instructions[*at] {
-                Instruction::Jump(to) | Instruction::Unless { to, .. } => *to = here,
+                Instruction::Jump(to) | Instruction::JumpUnless { to, .. } => *to = here,
                 other => panic!("{other:?} is no jump"),
             }
         }
     }
 
     /// Statements with a `;` behind each, up to one of these words.
-    fn steps(&mut self, ends: &[&str]) -> Result<(), DbError> {
+    fn program_statements(&mut self, ends: &[&str]) -> Result<(), DbError> {
         while !ends.iter().any(|end| self.is_word(end)) {
-            self.step()?;
+            self.program_statement()?;
             self.expect(";")?;
         }
         Ok(())
     }
 
     /// What is written at the present place as a statement of its own.
-    pub(super) fn parsed(&self, tree: Statement, offset: usize) -> Box<Parsed> {
+    pub(super) fn wrap_statement(&self, tree: Statement, offset: usize) -> Box<Parsed> {
         let scope = self.draft.as_ref().map(|draft| draft.scope.clone());
         Box::new(Parsed {
             text: Arc::clone(&self.source),
@@ -64,39 +64,39 @@ impl Parser<'_> {
     /// An expression; what is shown of it begins at `offset`.
     fn value(&mut self, offset: usize) -> Result<Box<Parsed>, DbError> {
         let node = self.expr()?;
-        Ok(self.of_value(node, offset))
+        Ok(self.wrap_expr(node, offset))
     }
 
-    pub(super) fn of_value(&self, node: Node, offset: usize) -> Box<Parsed> {
-        self.parsed(Statement::Control(Control::Do(vec![node])), offset)
+    pub(super) fn wrap_expr(&self, node: Node, offset: usize) -> Box<Parsed> {
+        self.wrap_statement(Statement::Control(Control::Do(vec![node])), offset)
     }
 
     /// One statement of a program.
-    pub(super) fn step(&mut self) -> Result<(), DbError> {
+    pub(super) fn program_statement(&mut self) -> Result<(), DbError> {
         let offset = self.at();
-        self.draft().place = offset;
+        self.draft().current_offset = offset;
         let mut label = None;
         if self.is_name() && self.symbol_ahead(1, ":") {
             let name = self.ident()?;
             self.expect(":")?;
             let mut labels = self.draft().labels.iter();
-            if labels.any(|l| l.is(&name.name)) {
+            if labels.any(|l| l.has_name(&name.name)) {
                 let message = format!("Redefining label {}", name.name);
                 return Err(errors::mysql(1309, "42000", message).at(name.at));
             }
             label = Some(name);
         }
         let Some(word) = self.word_ahead(0).map(str::to_ascii_uppercase) else {
-            return self.plain_step();
+            return self.sql_statement();
         };
         match word.as_str() {
             "BEGIN" => self.block(label),
-            "LOOP" | "WHILE" | "REPEAT" => self.repetition(&word, label),
+            "LOOP" | "WHILE" | "REPEAT" => self.loop_statement(&word, label),
             _ if label.is_some() => Err(self.error()),
-            "IF" => self.branches(),
-            "CASE" => self.cases(),
+            "IF" => self.if_statement(),
+            "CASE" => self.case_statement(),
             "LEAVE" | "ITERATE" => self.leave(&word),
-            "SET" => self.set_steps(offset),
+            "SET" => self.set_statement(offset),
             "RETURN" => {
                 self.advance();
                 if self.draft().kind != ProgramKind::Function {
@@ -129,41 +129,41 @@ impl Parser<'_> {
                 let cursor = self.cursor()?;
                 let number = self.draft().cursors[cursor].number;
                 self.expect_word("INTO")?;
-                let into = self.list(Self::target_of_into)?;
+                let into = self.list(Self::target_variable)?;
                 self.emit(Instruction::Fetch(number, into));
                 Ok(())
             }
             "FOR" => self.unsupported("FOR in a stored program"),
-            _ => self.plain_step(),
+            _ => self.sql_statement(),
         }
     }
 
     /// A statement of SQL. One that is not modelled is refused when it is reached.
-    fn plain_step(&mut self) -> Result<(), DbError> {
+    fn sql_statement(&mut self) -> Result<(), DbError> {
         let (offset, before) = (self.at(), self.pos);
-        let tree = match self.whole_statement() {
+        let tree = match self.top_level_statement() {
             Err(error) if error.class == ErrorClass::Unsupported => {
                 self.pos = before;
-                self.refuse_dynamic_sql()?;
+                self.reject_dynamic_sql()?;
                 while !self.is_end() && !self.is_symbol(";") {
                     self.advance();
                 }
-                self.emit(Instruction::Refuse(Box::new(error)));
+                self.emit(Instruction::Unsupported(Box::new(error)));
                 return Ok(());
             }
             tree => tree?,
         };
-        self.check_step(&tree, offset)?;
-        let statement = self.parsed(tree, offset);
+        self.check_allowed_in_program(&tree, offset)?;
+        let statement = self.wrap_statement(tree, offset);
         self.emit(Instruction::Statement(statement));
         Ok(())
     }
 
     /// A program that is part of a statement prepares none.
-    fn refuse_dynamic_sql(&mut self) -> Result<(), DbError> {
+    fn reject_dynamic_sql(&mut self) -> Result<(), DbError> {
         let dynamic = ["PREPARE", "EXECUTE", "DEALLOCATE"];
-        let is_part = self.draft().kind != ProgramKind::Procedure;
-        if !is_part || !dynamic.iter().any(|word| self.is_word(word)) {
+        let is_function_or_trigger = self.draft().kind != ProgramKind::Procedure;
+        if !is_function_or_trigger || !dynamic.iter().any(|word| self.is_word(word)) {
             return Ok(());
         }
         let message = "Dynamic SQL is not allowed in stored function or trigger";
@@ -175,31 +175,31 @@ impl Parser<'_> {
         self.expect_word("BEGIN")?;
         self.eat_words(&["NOT", "ATOMIC"]);
         let draft = self.draft();
-        let outside = (
+        let outer = (
             draft.scope.names.len(),
             draft.conditions.len(),
             draft.cursors.len(),
         );
         let first_handler = draft.handlers.len();
         self.begin_label(label.as_ref(), None);
-        self.declarations(outside)?;
+        self.declarations(outer)?;
         let own = first_handler..self.draft().handlers.len();
-        let begin = self.here();
-        self.steps(&["END"])?;
+        let begin = self.next_address();
+        self.program_statements(&["END"])?;
         self.expect_word("END")?;
-        let end = self.here();
+        let end = self.next_address();
         for at in own {
             // Handlers inside of the body of a handler have their ranges already.
             let handler = &mut self.draft().handlers[at];
-            if handler.covers.end == LATER {
+            if handler.covers.end == UNPATCHED {
                 handler.covers = begin..end;
             }
         }
         self.end_label(label.as_ref())?;
         let draft = self.draft();
-        draft.scope.names.truncate(outside.0);
-        draft.conditions.truncate(outside.1);
-        draft.cursors.truncate(outside.2);
+        draft.scope.names.truncate(outer.0);
+        draft.conditions.truncate(outer.1);
+        draft.cursors.truncate(outer.2);
         Ok(())
     }
 
@@ -215,7 +215,7 @@ impl Parser<'_> {
     fn end_label(&mut self, label: Option<&Ident>) -> Result<(), DbError> {
         let ended = self.draft().labels.pop();
         if let Some(ended) = ended {
-            self.land(&ended.leaves);
+            self.patch_jumps(&ended.leaves);
         }
         if self.is_name() {
             let name = self.ident()?;
@@ -227,34 +227,34 @@ impl Parser<'_> {
         Ok(())
     }
 
-    fn repetition(&mut self, word: &str, label: Option<Ident>) -> Result<(), DbError> {
+    fn loop_statement(&mut self, word: &str, label: Option<Ident>) -> Result<(), DbError> {
         let offset = self.at();
         self.advance();
-        let start = self.here();
+        let start = self.next_address();
         self.begin_label(label.as_ref(), Some(start));
         match word {
             "WHILE" => {
                 let condition = self.value(offset)?;
                 self.expect_word("DO")?;
-                let test = self.unless(condition);
-                self.steps(&["END"])?;
+                let test = self.emit_jump_unless(condition);
+                self.program_statements(&["END"])?;
                 self.emit(Instruction::Jump(start));
-                self.land(&[test]);
-                self.continue_behind(&[test]);
+                self.patch_jumps(&[test]);
+                self.patch_continuations(&[test]);
             }
             "REPEAT" => {
-                self.steps(&["UNTIL"])?;
+                self.program_statements(&["UNTIL"])?;
                 let offset = self.at();
                 self.expect_word("UNTIL")?;
                 let condition = self.value(offset)?;
-                let test = self.unless(condition);
-                if let Instruction::Unless { to, .. } = &mut self.draft().instructions[test] {
+                let test = self.emit_jump_unless(condition);
+                if let Instruction::JumpUnless { to, .. } = &mut self.draft().instructions[test] {
                     *to = start;
                 }
-                self.continue_behind(&[test]);
+                self.patch_continuations(&[test]);
             }
             _ => {
-                self.steps(&["END"])?;
+                self.program_statements(&["END"])?;
                 self.emit(Instruction::Jump(start));
             }
         }
@@ -263,60 +263,60 @@ impl Parser<'_> {
         self.end_label(label.as_ref())
     }
 
-    fn unless(&mut self, condition: Box<Parsed>) -> usize {
-        self.emit(Instruction::Unless {
+    fn emit_jump_unless(&mut self, condition: Box<Parsed>) -> usize {
+        self.emit(Instruction::JumpUnless {
             condition,
-            to: LATER,
-            end: LATER,
+            to: UNPATCHED,
+            end: UNPATCHED,
         })
     }
 
     /// A program that goes on although one of these conditions failed does so here.
-    fn continue_behind(&mut self, tests: &[usize]) {
-        let here = self.here();
+    fn patch_continuations(&mut self, tests: &[usize]) {
+        let here = self.next_address();
         for at in tests {
-            if let Instruction::Unless { end, .. } = &mut self.draft().instructions[*at] {
+            if let Instruction::JumpUnless { end, .. } = &mut self.draft().instructions[*at] {
                 *end = here;
             }
         }
     }
 
-    fn branches(&mut self) -> Result<(), DbError> {
+    fn if_statement(&mut self) -> Result<(), DbError> {
         let (mut tests, mut ends) = (Vec::new(), Vec::new());
         let mut offset = self.at();
         self.expect_word("IF")?;
         loop {
             let condition = self.value(offset)?;
             self.expect_word("THEN")?;
-            let test = self.unless(condition);
+            let test = self.emit_jump_unless(condition);
             tests.push(test);
-            self.steps(&["ELSEIF", "ELSE", "END"])?;
-            ends.push(self.emit(Instruction::Jump(LATER)));
-            self.land(&[test]);
+            self.program_statements(&["ELSEIF", "ELSE", "END"])?;
+            ends.push(self.emit(Instruction::Jump(UNPATCHED)));
+            self.patch_jumps(&[test]);
             offset = self.at();
             if !self.eat_word("ELSEIF") {
                 break;
             }
         }
         if self.eat_word("ELSE") {
-            self.steps(&["END"])?;
+            self.program_statements(&["END"])?;
         }
         self.expect_word("END")?;
         self.expect_word("IF")?;
-        self.land(&ends);
-        self.continue_behind(&tests);
+        self.patch_jumps(&ends);
+        self.patch_continuations(&tests);
         Ok(())
     }
 
     /// `CASE [operand] WHEN .. THEN .. [ELSE ..] END CASE`.
-    fn cases(&mut self) -> Result<(), DbError> {
+    fn case_statement(&mut self) -> Result<(), DbError> {
         let offset = self.at();
         self.expect_word("CASE")?;
         let operand = match self.is_word("WHEN") {
             true => None,
             false => {
                 let operand = self.expr()?;
-                if !is_plain(&operand) {
+                if !is_pure(&operand) {
                     let what = "CASE of an expression with calls or sub-selects";
                     return errors::unsupported(what, operand.at);
                 }
@@ -334,27 +334,27 @@ impl Parser<'_> {
                 },
                 None => when,
             };
-            let condition = self.of_value(condition, offset);
+            let condition = self.wrap_expr(condition, offset);
             self.expect_word("THEN")?;
-            let test = self.unless(condition);
+            let test = self.emit_jump_unless(condition);
             tests.push(test);
-            self.steps(&["WHEN", "ELSE", "END"])?;
-            ends.push(self.emit(Instruction::Jump(LATER)));
-            self.land(&[test]);
+            self.program_statements(&["WHEN", "ELSE", "END"])?;
+            ends.push(self.emit(Instruction::Jump(UNPATCHED)));
+            self.patch_jumps(&[test]);
         }
         if tests.is_empty() {
             return Err(self.error());
         }
         match self.eat_word("ELSE") {
-            true => self.steps(&["END"])?,
+            true => self.program_statements(&["END"])?,
             false => {
                 self.emit(Instruction::CaseNotFound);
             }
         }
         self.expect_word("END")?;
         self.expect_word("CASE")?;
-        self.land(&ends);
-        self.continue_behind(&tests);
+        self.patch_jumps(&ends);
+        self.patch_continuations(&tests);
         Ok(())
     }
 
@@ -362,7 +362,11 @@ impl Parser<'_> {
     fn leave(&mut self, word: &str) -> Result<(), DbError> {
         self.advance();
         let name = self.ident()?;
-        let labels = self.draft().labels.iter().rposition(|l| l.is(&name.name));
+        let labels = self
+            .draft()
+            .labels
+            .iter()
+            .rposition(|l| l.has_name(&name.name));
         let found = labels.filter(|at| word == "LEAVE" || self.draft().labels[*at].start.is_some());
         let Some(at) = found else {
             let message = format!("{word} with no matching label: {}", name.name);
@@ -370,8 +374,8 @@ impl Parser<'_> {
         };
         let start = self.draft().labels[at].start;
         let jump = self.emit(Instruction::Jump(match word {
-            "LEAVE" => LATER,
-            _ => start.unwrap_or(LATER),
+            "LEAVE" => UNPATCHED,
+            _ => start.unwrap_or(UNPATCHED),
         }));
         if word == "LEAVE" {
             self.draft().labels[at].leaves.push(jump);
@@ -380,12 +384,12 @@ impl Parser<'_> {
     }
 
     /// `SET a = 1, @b = 2, NEW.c = 3`: one step for each.
-    fn set_steps(&mut self, offset: usize) -> Result<(), DbError> {
+    fn set_statement(&mut self, offset: usize) -> Result<(), DbError> {
         if ["TRANSACTION", "NAMES", "PASSWORD", "ROLE"]
             .iter()
             .any(|word| self.is_word_ahead(1, word) || self.is_word_ahead(2, word))
         {
-            return self.plain_step();
+            return self.sql_statement();
         }
         self.advance();
         let mut scope = crate::parse::ast::Scope::Session;
@@ -400,19 +404,19 @@ impl Parser<'_> {
                 self.expect_assignment()?;
                 let value = self.value(offset)?;
                 self.emit(Instruction::Set(variable, value));
-            } else if self.draft().firing.is_some() && self.symbol_ahead(1, ".") {
+            } else if self.draft().timing.is_some() && self.symbol_ahead(1, ".") {
                 let row = self.any_word()?;
                 self.advance();
                 let column = self.any_word()?;
-                self.note_trigger_row(&row, &column, true)?;
+                self.record_trigger_row(&row, &column, true)?;
                 self.expect_assignment()?;
                 let value = self.value(offset)?;
                 self.emit(Instruction::SetNew(column, value));
             } else {
                 let item = self.set_item(&mut scope)?;
-                self.check_item(&item)?;
+                self.check_set_item(&item)?;
                 let tree = Statement::Control(Control::Set(vec![item]));
-                let statement = self.parsed(tree, offset);
+                let statement = self.wrap_statement(tree, offset);
                 self.emit(Instruction::Statement(statement));
             }
             if !self.eat(",") {
@@ -421,12 +425,12 @@ impl Parser<'_> {
         }
     }
 
-    fn check_item(&mut self, item: &SetItem) -> Result<(), DbError> {
+    fn check_set_item(&mut self, item: &SetItem) -> Result<(), DbError> {
         let SetItem::System { name, .. } = item else {
             return Ok(());
         };
-        let is_part = self.draft().kind != ProgramKind::Procedure;
-        if is_part && name.name.eq_ignore_ascii_case("autocommit") {
+        let is_function_or_trigger = self.draft().kind != ProgramKind::Procedure;
+        if is_function_or_trigger && name.name.eq_ignore_ascii_case("autocommit") {
             let message = "Not allowed to set autocommit from a stored function or trigger";
             return Err(errors::mysql(1445, "HY000", message).at(name.at));
         }
@@ -442,14 +446,14 @@ impl Parser<'_> {
 }
 
 impl Label {
-    fn is(&self, name: &str) -> bool {
+    fn has_name(&self, name: &str) -> bool {
         let own = self.name.as_ref();
         own.is_some_and(|own| own.eq_ignore_ascii_case(name))
     }
 }
 
 /// An expression that gives the same value again, and does nothing besides.
-fn is_plain(node: &Node) -> bool {
+fn is_pure(node: &Node) -> bool {
     match &node.kind {
         NodeKind::Null
         | NodeKind::Bool(_)
@@ -459,11 +463,11 @@ fn is_plain(node: &Node) -> bool {
         | NodeKind::Text(_)
         | NodeKind::Name(_)
         | NodeKind::UserVariable(_) => true,
-        NodeKind::Unary(_, inner) | NodeKind::Not(inner) => is_plain(inner),
+        NodeKind::Unary(_, inner) | NodeKind::Not(inner) => is_pure(inner),
         NodeKind::Binary(_, left, right)
         | NodeKind::Compare(_, left, right)
         | NodeKind::And(left, right)
-        | NodeKind::Or(left, right) => is_plain(left) && is_plain(right),
+        | NodeKind::Or(left, right) => is_pure(left) && is_pure(right),
         _ => false,
     }
 }

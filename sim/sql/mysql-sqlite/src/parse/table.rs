@@ -3,9 +3,9 @@
 use rowlock_model::{DbError, Dialect};
 
 use super::Parser;
-use crate::catalog::{ConflictAction, Reference};
+use crate::catalog::{ConflictAction, ReferentialAction};
 use crate::parse::ast::{
-    ColumnDef, ColumnOption, Constraint, CreateTable, Ident, Reference2, Statement, TypeName,
+    ColumnDef, ColumnOption, Constraint, CreateTable, Ident, ReferencesClause, Statement, TypeName,
 };
 
 /// Words that begin an option of a column, and so end its type.
@@ -46,7 +46,7 @@ impl Parser<'_> {
             table.like = Some(self.table_name()?);
             return Ok(Statement::CreateTable(Box::new(table)));
         }
-        if self.is_symbol("(") && !self.begins_query() {
+        if self.is_symbol("(") && !self.starts_query() {
             self.expect("(")?;
             loop {
                 match self.constraint()? {
@@ -74,7 +74,7 @@ impl Parser<'_> {
         } else if !self.is_sqlite() {
             self.table_options(&mut table)?;
         }
-        let as_query = self.eat_word("AS") || (!self.is_sqlite() && self.begins_query());
+        let as_query = self.eat_word("AS") || (!self.is_sqlite() && self.starts_query());
         if as_query {
             table.query = Some(Box::new(self.query()?));
         } else if table.columns.is_empty() {
@@ -147,7 +147,7 @@ impl Parser<'_> {
         self.eat("=");
         let at = self.at();
         let charset = self.word_or_text()?;
-        let collation = self.usual_collation(&charset, at)?;
+        let collation = self.default_collation(&charset, at)?;
         table.charset = Some(charset);
         // A collation that was named counts, wherever it stands.
         if table.collation.is_none() {
@@ -157,8 +157,8 @@ impl Parser<'_> {
     }
 
     /// The name of the usual collation of a character set.
-    pub(super) fn usual_collation(&self, charset: &Ident, at: usize) -> Result<Ident, DbError> {
-        let collation = crate::types::Collation::of_charset(&charset.name, self.dialect);
+    pub(super) fn default_collation(&self, charset: &Ident, at: usize) -> Result<Ident, DbError> {
+        let collation = crate::types::Collation::default_for_charset(&charset.name, self.dialect);
         let Some(collation) = collation else {
             return crate::errors::unsupported("this character set", at);
         };
@@ -201,7 +201,7 @@ impl Parser<'_> {
                 let index_name = self.ident()?;
                 name = name.or(Some(index_name));
             }
-            let columns = self.parenthesised(Self::ident)?;
+            let columns = self.parenthesized(Self::ident)?;
             let references = Box::new(self.references()?);
             return Ok(Some(Constraint::ForeignKey {
                 name,
@@ -225,18 +225,18 @@ impl Parser<'_> {
     }
 
     /// `REFERENCES ..`.
-    pub(super) fn references(&mut self) -> Result<Reference2, DbError> {
+    pub(super) fn references(&mut self) -> Result<ReferencesClause, DbError> {
         self.expect_word("REFERENCES")?;
         let parent = self.table_name()?;
         let columns = match self.is_symbol("(") {
-            true => self.parenthesised(Self::ident)?,
+            true => self.parenthesized(Self::ident)?,
             false => Vec::new(),
         };
-        let mut reference = Reference2 {
+        let mut reference = ReferencesClause {
             parent,
             columns,
-            on_delete: Reference::NoAction,
-            on_update: Reference::NoAction,
+            on_delete: ReferentialAction::NoAction,
+            on_update: ReferentialAction::NoAction,
             deferred: false,
         };
         loop {
@@ -261,17 +261,17 @@ impl Parser<'_> {
         }
     }
 
-    fn reference_action(&mut self) -> Result<Reference, DbError> {
+    fn reference_action(&mut self) -> Result<ReferentialAction, DbError> {
         Ok(if self.eat_word("CASCADE") {
-            Reference::Cascade
+            ReferentialAction::Cascade
         } else if self.eat_word("RESTRICT") {
-            Reference::Restrict
+            ReferentialAction::Restrict
         } else if self.eat_words(&["NO", "ACTION"]) {
-            Reference::NoAction
+            ReferentialAction::NoAction
         } else if self.eat_words(&["SET", "NULL"]) {
-            Reference::SetNull
+            ReferentialAction::SetNull
         } else if self.eat_words(&["SET", "DEFAULT"]) {
-            Reference::SetDefault
+            ReferentialAction::SetDefault
         } else {
             return Err(self.error());
         })
@@ -281,7 +281,7 @@ impl Parser<'_> {
         let name = self.ident()?;
         let ends = self.is_symbol(",") || self.is_symbol(")") || self.is_end();
         let ty: Option<TypeName> = match self.is_sqlite() {
-            true if ends || self.begins_column_option() => None,
+            true if ends || self.starts_column_option() => None,
             _ => Some(self.type_name()?),
         };
         let mut options = Vec::new();
@@ -307,7 +307,7 @@ impl Parser<'_> {
         Ok(ColumnDef { name, ty, options })
     }
 
-    fn begins_column_option(&self) -> bool {
+    fn starts_column_option(&self) -> bool {
         COLUMN_OPTIONS.iter().any(|word| self.is_word(word))
     }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 
 use super::{Parsed, Parser};
-use crate::parse::ast::{Body, Item, Node, NodeKind, Query, Select, Statement};
-use crate::plan::trigger::{Event, Time, Trigger, raised};
+use crate::parse::ast::{Body, Node, NodeKind, Query, Select, SelectItem, Statement};
+use crate::plan::trigger::{Event, Time, Trigger, raise_action};
 
 impl Parser<'_> {
     /// After `CREATE TRIGGER`.
@@ -37,13 +37,13 @@ impl Parser<'_> {
         let table = self.ident()?;
         self.eat_words(&["FOR", "EACH", "ROW"]);
         let when = match self.eat_word("WHEN") {
-            true => Some(self.part(|parser| parser.expr().map(query_of))?),
+            true => Some(self.nested_statement(|parser| parser.expr().map(select_expr))?),
             false => None,
         };
         self.expect_word("BEGIN")?;
         let mut body = Vec::new();
         while !self.eat_word("END") {
-            body.push(self.part(Self::statement)?);
+            body.push(self.nested_statement(Self::statement)?);
             self.expect(";")?;
         }
         let trigger = Trigger {
@@ -63,7 +63,7 @@ impl Parser<'_> {
     }
 
     /// A statement inside of this one.
-    fn part(
+    fn nested_statement(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<Statement, DbError>,
     ) -> Result<Parsed, DbError> {
@@ -90,7 +90,7 @@ impl Parser<'_> {
         self.advance();
         self.expect("(")?;
         let word = self.word_ahead(0).unwrap_or_default().to_ascii_uppercase();
-        let Some(action) = raised(&word) else {
+        let Some(action) = raise_action(&word) else {
             return Err(self.error());
         };
         self.advance();
@@ -104,10 +104,10 @@ impl Parser<'_> {
 }
 
 /// `SELECT expr`.
-fn query_of(expr: Node) -> Statement {
+fn select_expr(expr: Node) -> Statement {
     let (at, end) = (expr.at, expr.end);
     let select = Select {
-        items: vec![Item::Expr(expr, None)],
+        items: vec![SelectItem::Expr(expr, None)],
         at,
         ..Select::default()
     };
@@ -120,7 +120,7 @@ fn query_of(expr: Node) -> Statement {
         offset: None,
         locks: Vec::new(),
         into: Vec::new(),
-        counts_all: false,
+        calc_found_rows: false,
         at,
         end,
     }))

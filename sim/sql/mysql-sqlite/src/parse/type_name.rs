@@ -92,9 +92,9 @@ impl Parser<'_> {
 
     /// `CHAR` in the character set that is named next.
     pub(super) fn charset_type(&mut self, at: usize) -> Result<TypeName, DbError> {
-        let place = self.at();
+        let charset_at = self.at();
         let charset = self.word_or_text()?;
-        let collation = self.usual_collation(&charset, place)?;
+        let collation = self.default_collation(&charset, charset_at)?;
         Ok(TypeName {
             name: "CHAR".to_owned(),
             numbers: Vec::new(),

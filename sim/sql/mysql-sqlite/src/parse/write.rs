@@ -5,7 +5,7 @@ use rowlock_model::{DbError, Dialect};
 use super::Parser;
 use crate::catalog::ConflictAction;
 use crate::parse::ast::{
-    Assignment, Cte, Delete, Ident, Insert, InsertSource, Item, Node, NodeKind, Statement,
+    Assignment, Cte, Delete, Ident, Insert, InsertSource, Node, NodeKind, SelectItem, Statement,
     TableRef, Update, Upsert,
 };
 
@@ -70,7 +70,7 @@ impl Parser<'_> {
             false => None,
         };
         let mut columns = Vec::new();
-        if self.is_symbol("(") && !self.begins_query() {
+        if self.is_symbol("(") && !self.starts_query() {
             self.expect("(")?;
             if !self.is_symbol(")") {
                 columns = self.list(Self::ident)?;
@@ -82,7 +82,7 @@ impl Parser<'_> {
         if self.dialect == Dialect::MySql && self.eat_word("AS") {
             let name = self.ident()?;
             let columns = match self.is_symbol("(") {
-                true => self.parenthesised(Self::ident)?,
+                true => self.parenthesized(Self::ident)?,
                 false => Vec::new(),
             };
             new_alias = Some((name, columns));
@@ -120,7 +120,7 @@ impl Parser<'_> {
                         return Ok(Vec::new());
                     }
                 }
-                parser.parenthesised(Self::expr)
+                parser.parenthesized(Self::expr)
             })?;
             return Ok(InsertSource::Values(rows));
         }
@@ -134,7 +134,7 @@ impl Parser<'_> {
             })?;
             return Ok(InsertSource::Set(set));
         }
-        if self.begins_query() || self.is_word("WITH") {
+        if self.starts_query() || self.is_word("WITH") {
             return Ok(InsertSource::Query(Box::new(self.query()?)));
         }
         Err(self.error())
@@ -168,7 +168,7 @@ impl Parser<'_> {
                 at,
             };
             if self.is_symbol("(") {
-                upsert.target = Some(self.parenthesised(|parser| {
+                upsert.target = Some(self.parenthesized(|parser| {
                     let expr = parser.expr()?;
                     let _ = parser.eat_word("ASC") || parser.eat_word("DESC");
                     Ok(expr)
@@ -193,7 +193,7 @@ impl Parser<'_> {
     fn assignments(&mut self) -> Result<Vec<Assignment>, DbError> {
         self.list(|parser| {
             let columns = match parser.is_sqlite() && parser.is_symbol("(") {
-                true => parser.parenthesised(|p| p.ident().map(|column| vec![column]))?,
+                true => parser.parenthesized(|p| p.ident().map(|column| vec![column]))?,
                 false => vec![parser.column_path()?],
             };
             if parser.is_sqlite() || !parser.eat(":=") {
@@ -213,11 +213,11 @@ impl Parser<'_> {
         Ok(path)
     }
 
-    fn returning(&mut self) -> Result<Option<Vec<Item>>, DbError> {
+    fn returning(&mut self) -> Result<Option<Vec<SelectItem>>, DbError> {
         if self.dialect == Dialect::MySql || !self.eat_word("RETURNING") {
             return Ok(None);
         }
-        self.items().map(Some)
+        self.select_list().map(Some)
     }
 
     pub(super) fn update(&mut self, with: Vec<Cte>, recursive: bool) -> Result<Statement, DbError> {
@@ -314,14 +314,14 @@ impl Parser<'_> {
             return Ok(Some(Hint {
                 kind: HintKind::Force,
                 names: vec![self.ident()?],
-                all: false,
+                not_indexed: false,
             }));
         }
         let all = self.eat_words(&["NOT", "INDEXED"]);
         Ok(all.then(|| Hint {
             kind: HintKind::Ignore,
             names: Vec::new(),
-            all,
+            not_indexed: all,
         }))
     }
 
@@ -415,7 +415,7 @@ impl Parser<'_> {
                 });
             }
         }
-        let operand = self.unary_for_default()?;
+        let operand = self.default_operand()?;
         Ok(match negative {
             false => operand,
             true => Node {

@@ -16,7 +16,7 @@ impl Table {
             } => {
                 let last = self.columns.len();
                 let at = at.unwrap_or(last);
-                self.move_keys(|column| if column < at { column } else { column + 1 });
+                self.remap_key_columns(|column| if column < at { column } else { column + 1 });
                 self.columns.insert(at, (**column).clone());
                 for index in indexes {
                     let mut index = index.clone();
@@ -35,7 +35,7 @@ impl Table {
                 }
                 self.indexes.retain(|index| !index.keys.is_empty());
                 self.columns.remove(*at);
-                self.move_keys(|column| if column < *at { column } else { column - 1 });
+                self.remap_key_columns(|column| if column < *at { column } else { column - 1 });
             }
             Alter::ChangeColumn(at, column) => self.columns[*at] = (**column).clone(),
             Alter::MoveColumn { from, to } => {
@@ -44,9 +44,9 @@ impl Table {
                 let mut order: Vec<usize> = (0..self.columns.len()).collect();
                 let moved = order.remove(*from);
                 order.insert(*to, moved);
-                self.move_keys(|column| {
-                    let place = order.iter().position(|old| *old == column);
-                    place.unwrap_or(column)
+                self.remap_key_columns(|column| {
+                    let position = order.iter().position(|old| *old == column);
+                    position.unwrap_or(column)
                 });
             }
             Alter::RenameColumn(at, name) => self.columns[*at].name = Arc::clone(name),
@@ -64,7 +64,7 @@ impl Table {
     }
 
     /// Columns have moved: indexes and foreign keys follow them.
-    fn move_keys(&mut self, moved: impl Fn(usize) -> usize) {
+    fn remap_key_columns(&mut self, moved: impl Fn(usize) -> usize) {
         for index in &mut self.indexes {
             for key in &mut index.keys {
                 if let KeyPart::Column(column) = &mut key.part {

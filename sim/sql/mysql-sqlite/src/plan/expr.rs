@@ -93,7 +93,7 @@ pub enum Expr {
         negated: bool,
     },
     /// `(a, b) op ANY (SELECT ..)`, `op ALL`, `[NOT] IN (SELECT ..)`.
-    AnyOfRows {
+    Quantified {
         /// The operator.
         op: Compare,
         /// `ALL`.
@@ -142,7 +142,7 @@ pub enum Expr {
         /// The operator.
         op: Unary,
         /// In which numbers.
-        numbers: Numbers,
+        arithmetic: Arithmetic,
         /// The operand.
         expr: Box<Expr>,
     },
@@ -151,7 +151,7 @@ pub enum Expr {
         /// The operator.
         op: Binary,
         /// In which numbers.
-        numbers: Numbers,
+        arithmetic: Arithmetic,
         /// Left and right.
         sides: Box<(Expr, Expr)>,
     },
@@ -241,7 +241,7 @@ pub enum Compare {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Comparison {
     /// SQLite: affinities are applied, then NULL < numbers < text < blob ("Datatypes", section 4).
-    Classes {
+    StorageClass {
         /// Applied to the left side.
         left: Option<Affinity>,
         /// Applied to the right side.
@@ -316,7 +316,7 @@ pub enum Binary {
 
 /// In which numbers an operator computes; decided from the types of its operands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Numbers {
+pub enum Arithmetic {
     /// SQLite: by the storage classes of the values; integers overflow into floating point.
     Dynamic,
     /// MySQL: `BIGINT`; overflow is error 1690.
@@ -451,7 +451,7 @@ pub struct Aggregate {
     /// How arguments are compared (`MIN`, `MAX`, `DISTINCT`).
     pub by: Comparison,
     /// In which numbers `SUM` and `AVG` compute.
-    pub numbers: Numbers,
+    pub arithmetic: Arithmetic,
     /// `ORDER BY` inside the call (`GROUP_CONCAT`).
     pub order: Vec<SortKey>,
     /// `FILTER (WHERE ..)`.
@@ -478,7 +478,7 @@ pub enum AggregateKind {
         /// Of a sample: divided by one less.
         sample: bool,
         /// Its root, the standard deviation.
-        root: bool,
+        stddev: bool,
     },
     /// `GROUP_CONCAT`.
     GroupConcat,
@@ -519,15 +519,15 @@ pub struct WindowFrame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FrameBound {
     /// `UNBOUNDED PRECEDING`.
-    First,
+    UnboundedPreceding,
     /// `n PRECEDING`.
-    Before(u32),
+    Preceding(u32),
     /// `CURRENT ROW`.
-    Current,
+    CurrentRow,
     /// `n FOLLOWING`.
-    After(u32),
+    Following(u32),
     /// `UNBOUNDED FOLLOWING`.
-    Last,
+    UnboundedFollowing,
 }
 
 impl Default for WindowFrame {
@@ -535,8 +535,8 @@ impl Default for WindowFrame {
     fn default() -> WindowFrame {
         WindowFrame {
             by_rows: false,
-            start: FrameBound::First,
-            end: FrameBound::Current,
+            start: FrameBound::UnboundedPreceding,
+            end: FrameBound::CurrentRow,
         }
     }
 }

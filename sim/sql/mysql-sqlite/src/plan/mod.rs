@@ -25,7 +25,7 @@ pub struct Plan {
     /// The stored functions that it calls.
     pub functions: Vec<Arc<Program>>,
     /// Conditions that are computed before anything is read, in this order: see `lower/early.rs`.
-    pub early: Vec<SubPlan>,
+    pub const_subqueries: Vec<SubPlan>,
     /// What to do.
     pub kind: PlanKind,
     /// How many `?` there are.

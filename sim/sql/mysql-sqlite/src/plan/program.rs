@@ -38,7 +38,7 @@ impl ProgramKind {
 
 /// What a parameter of a procedure is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Direction {
+pub enum ParameterMode {
     /// `IN`.
     In,
     /// `OUT`.
@@ -47,10 +47,10 @@ pub enum Direction {
     InOut,
 }
 
-impl Direction {
+impl ParameterMode {
     /// Whether the caller gets its value back.
-    pub fn goes_out(self) -> bool {
-        self != Direction::In
+    pub fn is_output(self) -> bool {
+        self != ParameterMode::In
     }
 }
 
@@ -78,7 +78,7 @@ impl Event {
 
 /// When a trigger fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Firing {
+pub struct TriggerTiming {
     /// Before the row is written.
     pub before: bool,
     /// On which change.
@@ -96,11 +96,11 @@ pub enum TriggerRow {
 
 /// The table of a trigger, and its place among others.
 #[derive(Clone, Debug, PartialEq)]
-pub struct On {
+pub struct TriggerClause {
     /// Of which table.
     pub table: TableName,
     /// Before or after which change.
-    pub firing: Firing,
+    pub timing: TriggerTiming,
     /// `FOLLOWS` is true; the name of the other trigger.
     pub order: Option<(bool, Ident)>,
     /// The columns of `OLD` and `NEW` that it mentions.
@@ -131,7 +131,7 @@ pub struct Code {
     /// As it was declared.
     pub name: TableName,
     /// Of each parameter; parameters are the first variables.
-    pub parameters: Vec<Direction>,
+    pub parameters: Vec<ParameterMode>,
     /// Parameters first.
     pub variables: Vec<ColumnDef>,
     /// The type of a function's value, as a column called like the function.
@@ -139,19 +139,19 @@ pub struct Code {
     /// Whether it was declared `DETERMINISTIC`.
     pub deterministic: bool,
     /// Of a trigger: when it fires.
-    pub on: Option<On>,
+    pub trigger: Option<TriggerClause>,
     /// Its body.
     pub instructions: Vec<Instruction>,
     /// Innermost first.
     pub handlers: Vec<Handler>,
     /// How many it declares.
-    pub cursors: usize,
+    pub cursor_count: usize,
     /// Where each instruction stands in the text of the statement that created the program.
-    pub places: Vec<usize>,
+    pub offsets: Vec<usize>,
     /// Where the body begins there.
-    pub begin: usize,
+    pub body_offset: usize,
     /// How many lines the server keeps in front of the body.
-    pub head_lines: usize,
+    pub header_lines: usize,
     /// The text of the body.
     pub body: Arc<str>,
 }
@@ -159,9 +159,13 @@ pub struct Code {
 impl Code {
     /// The line of an instruction as the server counts them.
     pub fn line(&self, instruction: usize) -> usize {
-        let place = self.places.get(instruction).copied().unwrap_or(self.begin);
-        let before = &self.body[..place.saturating_sub(self.begin).min(self.body.len())];
-        self.head_lines + 1 + before.matches('\n').count()
+        let offset = self
+            .offsets
+            .get(instruction)
+            .copied()
+            .unwrap_or(self.body_offset);
+        let before = &self.body[..offset.saturating_sub(self.body_offset).min(self.body.len())];
+        self.header_lines + 1 + before.matches('\n').count()
     }
 }
 
@@ -176,7 +180,7 @@ pub enum Instruction {
     SetNew(Ident, Box<Parsed>),
     /// Goes to `to` unless the condition is true. If it fails and a handler lets the program continue,
     /// that is at `end`, behind the whole statement.
-    Unless {
+    JumpUnless {
         /// What is asked.
         condition: Box<Parsed>,
         /// Where it goes on if that is not true.
@@ -187,26 +191,26 @@ pub enum Instruction {
     /// Goes on elsewhere.
     Jump(usize),
     /// `DECLARE c CURSOR FOR query`: it is closed now.
-    Declare(usize),
+    DeclareCursor(usize),
     /// `OPEN`, with its query.
     Open(usize, Box<Parsed>),
     /// `FETCH .. INTO`.
-    Fetch(usize, Vec<Into>),
+    Fetch(usize, Vec<IntoTarget>),
     /// `CLOSE`.
     Close(usize),
     /// The end of a handler's body.
-    Handled,
+    HandlerReturn,
     /// `RETURN`.
     Return(Box<Parsed>),
     /// No branch of `CASE` was taken.
     CaseNotFound,
     /// A statement that is not modelled.
-    Refuse(Box<rowlock_model::DbError>),
+    Unsupported(Box<rowlock_model::DbError>),
 }
 
 /// Where a value goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Into {
+pub enum IntoTarget {
     /// `@name`.
     User(String),
     /// A variable of the program.
@@ -261,7 +265,7 @@ impl Condition {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Signal {
     /// `RESIGNAL`: what is not said is that of the condition being handled.
-    pub again: bool,
+    pub is_resignal: bool,
     /// `SQLSTATE`.
     pub state: Option<Arc<str>>,
     /// `MESSAGE_TEXT`.
@@ -272,9 +276,9 @@ pub struct Signal {
 
 /// One assignment of `GET DIAGNOSTICS`.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Diagnosis {
+pub struct DiagnosticsItem {
     /// Where it goes.
-    pub to: Into,
+    pub target: IntoTarget,
     /// In capitals.
     pub item: String,
 }
@@ -301,8 +305,8 @@ impl Program {
     }
 
     /// When a trigger fires.
-    pub fn firing(&self) -> Option<Firing> {
-        Some(self.code.on.as_ref()?.firing)
+    pub fn timing(&self) -> Option<TriggerTiming> {
+        Some(self.code.trigger.as_ref()?.timing)
     }
 
     /// Whether a function was declared `DETERMINISTIC`.
@@ -311,7 +315,7 @@ impl Program {
     }
 
     /// How many parameters it has.
-    pub fn parameters(&self) -> usize {
+    pub fn parameter_count(&self) -> usize {
         self.code.parameters.len()
     }
 }

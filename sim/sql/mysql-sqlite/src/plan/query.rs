@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rowlock_model::Dialect;
 
-use super::cache::Chosen;
+use super::cache::AccessPathCache;
 use super::expr::{Aggregate, Comparison, Expr, Window};
 use crate::catalog::{Table, VirtualTable};
 use crate::functions::table_function::TableFunction;
@@ -60,7 +60,7 @@ pub struct Width {
 impl Ty {
     /// Whether its texts are ordered as texts: those of an `ENUM` are by the place of their labels, which is
     /// the same if the labels are in order.
-    pub fn in_order_of_text(&self) -> bool {
+    pub fn sorts_as_text(&self) -> bool {
         match &self.declared {
             Some(DeclaredType::Enum(labels)) => labels.is_sorted(),
             _ => true,
@@ -89,11 +89,11 @@ impl Ty {
             Kind::Decimal(_) => "decimal",
             Kind::Double if self.width.bytes == 4 => "float",
             Kind::Double => "double",
-            Kind::Text | Kind::Any => sized(
+            Kind::Text | Kind::Any => name_for_size(
                 self.width.chars,
                 ["varchar", "text", "mediumtext", "longtext"],
             ),
-            Kind::Bytes => sized(
+            Kind::Bytes => name_for_size(
                 self.width.chars,
                 ["varbinary", "blob", "mediumblob", "longblob"],
             ),
@@ -108,14 +108,14 @@ impl Ty {
 }
 
 /// One of four names, by how many bytes a text of so many characters takes.
-fn sized(chars: u32, names: [&'static str; 4]) -> &'static str {
-    let place = match u64::from(chars) * 4 {
+fn name_for_size(chars: u32, names: [&'static str; 4]) -> &'static str {
+    let index = match u64::from(chars) * 4 {
         0..=0xffff => 0,
         0x1_0000..=0xf_fffe => 1,
         0xf_ffff..=0xfff_ffff => 2,
         _ => 3,
     };
-    names[place]
+    names[index]
 }
 
 /// The families of values, as MySQL's rules need them.
@@ -166,7 +166,7 @@ pub struct Query {
     /// `OFFSET`.
     pub offset: Option<Expr>,
     /// `SQL_CALC_FOUND_ROWS`: all rows are read, whatever the limit, and `FOUND_ROWS()` tells how many.
-    pub counts_all: bool,
+    pub calc_found_rows: bool,
 }
 
 /// What yields the rows of a query.
@@ -227,7 +227,7 @@ pub struct Source {
     /// The `WHERE` conjuncts, in the order written.
     pub filter: Vec<Conjunct>,
     /// How it was read before.
-    pub chosen: Chosen,
+    pub path_cache: AccessPathCache,
 }
 
 /// One entry of the range table.
@@ -255,7 +255,7 @@ pub struct RangeEntry {
 
 impl RangeEntry {
     /// The entries of its level that a `LATERAL` sub-query reads, as a bit set.
-    pub fn needs(&self) -> u64 {
+    pub fn lateral_dependencies(&self) -> u64 {
         let mut needs = 0;
         if let RangeKind::Subquery(query) = &self.kind {
             crate::plan::walk::query(&mut query.clone(), 1, &mut |expr, depth| {
@@ -331,7 +331,7 @@ pub struct Conjunct {
     /// The range-table entries of this level that it reads, as a bit set (bit i = entry i).
     pub uses: u64,
     /// It has a sub-select or depends on an outer level.
-    pub has_subselect: bool,
+    pub has_subquery: bool,
 }
 
 /// `column op operand`: what an index can use.
@@ -347,7 +347,7 @@ pub struct KeyCondition {
     /// outer levels, and entries of this level (in `uses`) that must be bound before.
     pub operands: Vec<Expr>,
     /// For `op = In` over a sub-select: it, instead of operands.
-    pub subselect: Option<Box<SubPlan>>,
+    pub subquery: Option<Box<SubPlan>>,
     /// How the two are compared; an index helps only if its order is the same.
     pub by: Comparison,
     /// The entries of this level that the operands read, as a bit set.
@@ -418,7 +418,7 @@ pub struct Grouping {
     /// `HAVING`, over the group.
     pub having: Option<Expr>,
     /// `GROUP BY` was written: no rows make no group.
-    pub explicit: bool,
+    pub has_group_by: bool,
     /// `WITH ROLLUP`: behind the groups that share their first keys stands one for all of them.
     pub rollup: bool,
     /// Which row of a group gives the values of columns that are neither keys nor aggregated
@@ -434,7 +434,7 @@ pub enum Representative {
     /// The last (SQLite).
     Last,
     /// The one that holds the value of this aggregate, a `MIN` or `MAX` (SQLite).
-    Extreme(usize),
+    MinMax(usize),
 }
 
 /// One key of `ORDER BY`.
@@ -453,7 +453,7 @@ pub struct SortKey {
 impl SortKey {
     /// Whether it is an expression that reads no other entry than this one.
     pub fn reads_only(&self, entry: usize) -> bool {
-        matches!(&self.by, SortBy::Expr(expr) if crate::plan::walk::entries(expr) & !(1 << entry) == 0)
+        matches!(&self.by, SortBy::Expr(expr) if crate::plan::walk::referenced_entries(expr) & !(1 << entry) == 0)
     }
 }
 
@@ -468,7 +468,7 @@ pub enum SortBy {
 
 /// How strongly rows are locked by a locking read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Strength {
+pub enum LockStrength {
     /// `FOR SHARE`, `LOCK IN SHARE MODE`.
     Share,
     /// `FOR UPDATE`.
@@ -477,7 +477,7 @@ pub enum Strength {
 
 /// What to do when a row cannot be locked at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum OnBusy {
+pub enum LockWaitPolicy {
     /// Wait, at most for `innodb_lock_wait_timeout`.
     #[default]
     Wait,
@@ -493,9 +493,9 @@ pub enum OnBusy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LockClause {
     /// How strong.
-    pub strength: Strength,
+    pub strength: LockStrength,
     /// If a row is busy.
-    pub busy: OnBusy,
+    pub wait_policy: LockWaitPolicy,
 }
 
 /// What a hint wants of an index.
@@ -558,9 +558,9 @@ pub struct SubPlan {
     /// The query.
     pub query: Query,
     /// What is wanted of it.
-    pub wanted: Wanted,
+    pub kind: SubqueryKind,
     /// Depends on no outer row: run at most once in a statement, when first needed.
-    pub once: bool,
+    pub uncorrelated: bool,
     /// Inside it, a table that is read is locked in shared mode by InnoDB, because the statement
     /// around it changes data (decided by the engine from level and flavour).
     pub in_write: bool,
@@ -568,7 +568,7 @@ pub struct SubPlan {
 
 /// What an expression wants of a sub-select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum SubqueryKind {
     /// One value: NULL if there is no row. A second row is error 1242 on MySQL, ignored by SQLite.
     Scalar,
     /// Whether there is a row: stop at the first.

@@ -39,7 +39,7 @@ pub enum Side {
 
 impl Side {
     /// The row that a qualifier names.
-    pub(crate) fn named(name: &str) -> Option<Side> {
+    pub(crate) fn from_name(name: &str) -> Option<Side> {
         match () {
             () if name.eq_ignore_ascii_case("new") => Some(Side::New),
             () if name.eq_ignore_ascii_case("old") => Some(Side::Old),
@@ -78,7 +78,7 @@ pub fn parameter(table: &Table, side: Side, column: Option<usize>) -> usize {
 }
 
 /// What `RAISE` asks for; `Ignore` leaves the rest of the trigger and the row that fired it.
-pub(crate) fn raised(word: &str) -> Option<ConflictAction> {
+pub(crate) fn raise_action(word: &str) -> Option<ConflictAction> {
     Some(match word {
         "IGNORE" => ConflictAction::Ignore,
         "ABORT" => ConflictAction::Abort,

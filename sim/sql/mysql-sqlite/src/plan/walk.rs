@@ -62,7 +62,7 @@ pub(crate) fn expr(e: &mut Expr, depth: u32, visit: &mut dyn FnMut(&mut Expr, u3
                 expr(item, depth, visit);
             }
         }
-        Expr::AnyOfRows { left, plan, .. } => {
+        Expr::Quantified { left, plan, .. } => {
             for (item, _) in left {
                 expr(item, depth, visit);
             }
@@ -180,7 +180,7 @@ pub(crate) fn source(
             for operand in &mut condition.operands {
                 expr(operand, depth, visit);
             }
-            if let Some(plan) = &mut condition.subselect {
+            if let Some(plan) = &mut condition.subquery {
                 subplan(plan, depth, visit);
             }
         }
@@ -244,7 +244,7 @@ pub(crate) fn query(q: &mut Query, depth: u32, visit: &mut dyn FnMut(&mut Expr, 
 }
 
 /// The entries of the level of `e` that it reads, as a bit set.
-pub(crate) fn entries(e: &Expr) -> u64 {
+pub(crate) fn referenced_entries(e: &Expr) -> u64 {
     let mut uses = 0;
     expr(&mut e.clone(), 0, &mut |inner, depth| {
         if let Expr::Column { level, entry, .. } | Expr::Rowid { level, entry } = inner
@@ -258,14 +258,14 @@ pub(crate) fn entries(e: &Expr) -> u64 {
 }
 
 /// Whether `e` has a sub-select or reads a level outside of its own.
-pub(crate) fn reaches_out(e: &Expr) -> bool {
+pub(crate) fn has_subquery_or_outer_ref(e: &Expr) -> bool {
     let mut found = false;
     expr(&mut e.clone(), 0, &mut |inner, depth| {
         match inner {
             Expr::Column { level, .. } | Expr::Rowid { level, .. } | Expr::Group { level, .. } => {
                 found |= *level > depth;
             }
-            Expr::Subquery(_) | Expr::Exists(_) | Expr::AnyOfRows { .. } => found = true,
+            Expr::Subquery(_) | Expr::Exists(_) | Expr::Quantified { .. } => found = true,
             _ => {}
         }
         true
@@ -274,7 +274,7 @@ pub(crate) fn reaches_out(e: &Expr) -> bool {
 }
 
 /// Whether a sub-select depends on what is outside of it, or must be computed anew each time.
-pub(crate) fn depends(q: &Query) -> bool {
+pub(crate) fn is_correlated_or_volatile(q: &Query) -> bool {
     use super::expr::HostFunction as H;
     let mut found = false;
     query(&mut q.clone(), 0, &mut |inner, depth| {
@@ -305,14 +305,14 @@ pub(crate) fn depends(q: &Query) -> bool {
 
 /// Whether `e` draws a random value of SQLite each time that it is computed. A sub-select that is run once
 /// has one value for the whole statement.
-pub(crate) fn draws(e: &Expr) -> bool {
+pub(crate) fn calls_random(e: &Expr) -> bool {
     use super::expr::HostFunction as H;
     let mut found = false;
     expr(&mut e.clone(), 0, &mut |inner, _| match inner {
-        Expr::Subquery(plan) | Expr::Exists(plan) => !plan.once,
-        Expr::AnyOfRows { plan, left, .. } => {
-            found |= left.iter().any(|(field, _)| draws(field));
-            !plan.once
+        Expr::Subquery(plan) | Expr::Exists(plan) => !plan.uncorrelated,
+        Expr::Quantified { plan, left, .. } => {
+            found |= left.iter().any(|(field, _)| calls_random(field));
+            !plan.uncorrelated
         }
         Expr::Host { function, .. } => {
             found |= matches!(function, H::RandomInteger | H::RandomBlob);
@@ -324,7 +324,7 @@ pub(crate) fn draws(e: &Expr) -> bool {
 }
 
 /// Whether `e` calls a stored function that may give another value for each row.
-pub(crate) fn varies(e: &Expr) -> bool {
+pub(crate) fn calls_nondeterministic_routine(e: &Expr) -> bool {
     let mut found = false;
     expr(&mut e.clone(), 0, &mut |inner, _| {
         found |= matches!(

@@ -17,26 +17,31 @@ use crate::plan::types::Type;
 use crate::plan::walk;
 
 /// Fills in the access paths of every stored table.
-pub(super) fn choose(source: &mut Source) {
+pub(super) fn choose_access_paths(source: &mut Source) {
     for i in 0..source.range.len() {
         let RangeKind::Table(table) = source.range[i].kind.clone() else {
             continue;
         };
         let paths = paths(&table, i as u32, &conditions(source, i));
         let entry = &mut source.range[i];
-        entry.access = first_bound(&paths);
+        entry.access = first_unparameterized(&paths);
         entry.paths = paths;
     }
 }
 
 /// The conditions that may be used to find the rows of an entry.
 pub(super) fn conditions(source: &Source, entry: usize) -> Vec<Conjunct> {
-    source.conditions_of(entry).0.into_iter().cloned().collect()
+    source
+        .split_conditions(entry)
+        .0
+        .into_iter()
+        .cloned()
+        .collect()
 }
 
 /// The access through an index that needs nothing else to be bound.
-pub(super) fn first_bound(paths: &[Access]) -> Access {
-    let mut bound = paths.iter().filter_map(|path| bound(path, 0));
+pub(super) fn first_unparameterized(paths: &[Access]) -> Access {
+    let mut bound = paths.iter().filter_map(|path| restrict_path(path, 0));
     bound.next().unwrap_or_default()
 }
 
@@ -52,7 +57,7 @@ pub(super) fn member_paths(
     };
     // Its indexes as they would be on the ancestor's columns.
     let mut table = table.clone();
-    let moved = |expr: &mut Expr| {
+    let remap = |expr: &mut Expr| {
         walk::expr(expr, 0, &mut |e, depth| {
             if let Expr::Column { level, column, .. } = e
                 && *level == depth
@@ -65,10 +70,10 @@ pub(super) fn member_paths(
     };
     for index in &mut table.indexes {
         for key in &mut index.keys {
-            moved(&mut key.expr);
+            remap(&mut key.expr);
         }
         if let Some(predicate) = &mut index.predicate {
-            moved(predicate);
+            remap(predicate);
         }
     }
     paths(&table, entry as u32, conditions)
@@ -76,11 +81,11 @@ pub(super) fn member_paths(
 
 /// Conditions on an expression of the catalogue with operands that need no rows.
 pub(super) fn conditions_on(key: &Expr, entry: u32, conditions: &[Conjunct]) -> Vec<KeyCondition> {
-    let wanted = at_entry(key, entry);
+    let key_expr = at_entry(key, entry);
     let plain = conditions.iter().filter(|c| !c.volatile);
     plain
         .filter_map(|conjunct| {
-            let (op, operand) = match_key(&conjunct.expr, &wanted)?;
+            let (op, operand) = match_key(&conjunct.expr, &key_expr)?;
             Some(KeyCondition {
                 key: 0,
                 op,
@@ -94,7 +99,7 @@ pub(super) fn conditions_on(key: &Expr, entry: u32, conditions: &[Conjunct]) -> 
 
 /// The path with only those conditions that need no entries beyond `ready`; nothing if the leading
 /// condition does.
-fn bound(path: &Access, ready: u64) -> Option<Access> {
+fn restrict_path(path: &Access, ready: u64) -> Option<Access> {
     let Access::Index { index, keys } = path else {
         return None;
     };
@@ -133,8 +138,9 @@ fn paths(table: &Table, entry: u32, conditions: &[Conjunct]) -> Vec<Access> {
                 .count();
             let whole = index.unique && equal == index.keys.len();
             // One of two values is expected to leave half of the rows: no use for an index.
-            let tells = |k: &KeyCondition| k.op != KeyOp::Eq || index.keys[k.key].ty != Type::Bool;
-            if !whole && !keys.iter().any(tells) {
+            let is_selective =
+                |k: &KeyCondition| k.op != KeyOp::Eq || index.keys[k.key].ty != Type::Bool;
+            if !whole && !keys.iter().any(is_selective) {
                 continue;
             }
             let score = (equal, whole, keys.len());
@@ -184,10 +190,10 @@ pub(crate) fn key_conditions(
 ) -> Vec<KeyCondition> {
     let mut keys = Vec::new();
     for (i, key) in index.keys.iter().enumerate() {
-        let wanted = at_entry(&key.expr, entry);
+        let key_expr = at_entry(&key.expr, entry);
         for conjunct in conditions.iter().filter(|c| !c.volatile) {
-            if let Some((op, operand)) = match_key(&conjunct.expr, &wanted)
-                && finds(index.method, op)
+            if let Some((op, operand)) = match_key(&conjunct.expr, &key_expr)
+                && supports_op(index.method, op)
             {
                 let uses = walk::entries_used(operand);
                 if uses & (1 << entry) != 0 || (!joins && uses != 0) {
@@ -206,7 +212,7 @@ pub(crate) fn key_conditions(
 }
 
 /// Whether an index of a method can be searched for a condition.
-fn finds(method: IndexMethod, op: KeyOp) -> bool {
+fn supports_op(method: IndexMethod, op: KeyOp) -> bool {
     match method {
         IndexMethod::BTree => op != KeyOp::Contains,
         IndexMethod::Hash { .. } => matches!(op, KeyOp::Eq | KeyOp::Any),
@@ -279,11 +285,11 @@ pub(crate) fn implies(known: &[&Expr], conclusion: &Expr, entry: u32) -> bool {
         .collect();
     parts
         .into_iter()
-        .all(|part| flat.contains(&part) || follows(&flat, part, entry))
+        .all(|part| flat.contains(&part) || is_implied(&flat, part, entry))
 }
 
 /// Whether `part` holds for every value that the conditions leave to its columns.
-fn follows(known: &[&Expr], part: &Expr, entry: u32) -> bool {
+fn is_implied(known: &[&Expr], part: &Expr, entry: u32) -> bool {
     let mut columns: BTreeMap<u32, Vec<Value>> = BTreeMap::new();
     let mut simple = true;
     walk::expr(&mut part.clone(), 0, &mut |e, _| {
@@ -331,12 +337,16 @@ fn follows(known: &[&Expr], part: &Expr, entry: u32) -> bool {
         entry,
         column,
     };
-    let values = known.iter().find_map(|k| possible(k, &target));
-    values.is_some_and(|values| values.iter().all(|v| holds(part, entry, column, v)))
+    let values = known.iter().find_map(|k| allowed_values(k, &target));
+    values.is_some_and(|values| {
+        values
+            .iter()
+            .all(|v| holds_for_value(part, entry, column, v))
+    })
 }
 
 /// The constants that a condition leaves to a column.
-fn possible(condition: &Expr, column: &Expr) -> Option<Vec<Value>> {
+fn allowed_values(condition: &Expr, column: &Expr) -> Option<Vec<Value>> {
     match condition {
         Expr::Compare {
             op: Compare::Eq,
@@ -373,7 +383,7 @@ fn possible(condition: &Expr, column: &Expr) -> Option<Vec<Value>> {
 }
 
 /// Whether a condition over one column is true for a value of it.
-fn holds(condition: &Expr, entry: u32, column: u32, value: &Value) -> bool {
+fn holds_for_value(condition: &Expr, entry: u32, column: u32, value: &Value) -> bool {
     let mut row = vec![Value::Null; column as usize + 1];
     row[column as usize] = value.clone();
     let mut rows: Vec<&[Value]> = vec![&[]; entry as usize + 1];
@@ -395,11 +405,20 @@ impl Host for NoHost {
         Err(DbError::unsupported("a stateful function here", None))
     }
 
-    fn rows(&mut self, _: &SubPlan, _: &Scope<'_>) -> Result<std::sync::Arc<[Row]>, DbError> {
+    fn subquery_rows(
+        &mut self,
+        _: &SubPlan,
+        _: &Scope<'_>,
+    ) -> Result<std::sync::Arc<[Row]>, DbError> {
         Err(DbError::unsupported("a sub-select here", None))
     }
 
-    fn system(&mut self, _: SystemColumn, _: usize, _: &Scope<'_>) -> Result<Value, DbError> {
+    fn read_system_column(
+        &mut self,
+        _: SystemColumn,
+        _: usize,
+        _: &Scope<'_>,
+    ) -> Result<Value, DbError> {
         Err(DbError::unsupported("a system column here", None))
     }
 }

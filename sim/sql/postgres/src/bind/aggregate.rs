@@ -4,8 +4,8 @@ use rowlock_model::DbError;
 use sqlparser::ast;
 
 use super::call::Call;
-use super::names::Place;
-use super::{Lowering, Typed, absent, error, unsupported};
+use super::names::ExprContext;
+use super::{Binder, Typed, error, reject_if, unsupported};
 use crate::plan::catalog::Table;
 use crate::plan::expr::{
     Aggregate, AggregateFunction, Comparison, Expr, Function, Window, WindowFunction,
@@ -15,7 +15,7 @@ use crate::plan::types::Type;
 use crate::plan::walk;
 
 /// Aggregates are numbered from here until the number of grouping keys is known.
-const FIRST: u32 = 1 << 16;
+const AGGREGATE_BASE: u32 = 1 << 16;
 
 /// Whether a name is an aggregate function.
 pub(super) fn is_aggregate(name: &str) -> bool {
@@ -38,7 +38,7 @@ pub(super) fn is_aggregate(name: &str) -> bool {
     )
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// A call of an aggregate or window function.
     pub(super) fn aggregate_call(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
         if let Some(over) = call.over {
@@ -51,10 +51,10 @@ impl Lowering<'_> {
                 call.at,
             );
         }
-        if let Place::Clause(what) = self.level().place {
+        if let ExprContext::Clause(clause) = self.level().context {
             return error(
                 "42803",
-                format!("aggregate functions are not allowed in {what}"),
+                format!("aggregate functions are not allowed in {clause}"),
                 call.at,
             );
         }
@@ -73,7 +73,7 @@ impl Lowering<'_> {
         };
         let expr = Expr::Group {
             level: 0,
-            index: FIRST + index as u32,
+            index: AGGREGATE_BASE + index as u32,
         };
         Ok(Typed::new(expr, ty, call.at))
     }
@@ -89,10 +89,10 @@ impl Lowering<'_> {
                 }
                 None => self.expr(arg)?,
             };
-            self.known_param(&mut typed);
+            self.resolve_param_type(&mut typed);
             args.push(typed);
         }
-        self.refuse_outer(&args, call.at)?;
+        self.reject_outer_aggregate(&args, call.at)?;
         let (mut function, args, ty) = self.aggregate_function(call, args)?;
         if let AggregateFunction::JsonAgg { rows: of_rows, .. } = &mut function {
             *of_rows = rows;
@@ -138,7 +138,7 @@ impl Lowering<'_> {
     }
 
     /// An aggregate over outer columns only belongs to the outer query, which is not modelled.
-    fn refuse_outer(&self, args: &[Typed], at: usize) -> Result<(), DbError> {
+    fn reject_outer_aggregate(&self, args: &[Typed], at: usize) -> Result<(), DbError> {
         let (mut own, mut outer) = (false, false);
         for arg in args {
             walk::expr(&mut arg.expr.clone(), 0, &mut |e, depth| {
@@ -149,7 +149,7 @@ impl Lowering<'_> {
                 true
             });
         }
-        absent(outer && !own, "an aggregate of an outer query", at)
+        reject_if(outer && !own, "an aggregate of an outer query", at)
     }
 
     fn aggregate_function(
@@ -162,7 +162,7 @@ impl Lowering<'_> {
         if call.star && call.name == "count" && args.is_empty() {
             return Ok((F::CountRows, args, Type::Int8));
         }
-        let no_such = |this: &Self| {
+        let undefined_function = |this: &Self| {
             let shown: Vec<String> = types.iter().map(|t| this.type_name(*t)).collect();
             error(
                 "42883",
@@ -177,7 +177,7 @@ impl Lowering<'_> {
         if call.name == "string_agg" {
             let [value, separator]: [Typed; 2] = match args.try_into() {
                 Ok(pair) => pair,
-                Err(_) => return no_such(self),
+                Err(_) => return undefined_function(self),
             };
             let string = |t: Type| {
                 crate::plan::types::coerce::can_coerce(
@@ -187,19 +187,19 @@ impl Lowering<'_> {
                 )
             };
             if !string(value.ty) || !string(separator.ty) {
-                return no_such(self);
+                return undefined_function(self);
             }
-            let value = self.require(value, Type::Text, "string_agg")?;
-            let separator = self.require(separator, Type::Text, "string_agg")?;
+            let value = self.require_type(value, Type::Text, "string_agg")?;
+            let separator = self.require_type(separator, Type::Text, "string_agg")?;
             return Ok((F::StringAgg, vec![value, separator], Type::Text));
         }
         if call.name.ends_with("_object_agg") {
             let [name, value]: [Typed; 2] = match args.try_into() {
                 Ok(pair) => pair,
-                Err(_) => return no_such(self),
+                Err(_) => return undefined_function(self),
             };
             let binary = call.name == "jsonb_object_agg";
-            let (name, value) = (self.settle(name)?, self.settle(value)?);
+            let (name, value) = (self.resolve_unknown(name)?, self.resolve_unknown(value)?);
             let at = name.at;
             let name = Expr::Call {
                 function: Function::Output(name.ty),
@@ -207,14 +207,14 @@ impl Lowering<'_> {
             };
             let name = Typed::new(name, Type::Text, at);
             let json = super::json::json_type(binary);
-            let value = Typed::new(super::json::converted(value, binary), json, at);
+            let value = Typed::new(super::json::to_json_expr(value, binary), json, at);
             return Ok((F::JsonObjectAgg { binary }, vec![name, value], json));
         }
         if args.len() != 1 {
-            return no_such(self);
+            return undefined_function(self);
         }
         let arg = args.remove(0);
-        let arg = match (call.name.as_str(), arg.is_open()) {
+        let arg = match (call.name.as_str(), arg.is_untyped()) {
             ("sum" | "avg", true) => {
                 return error(
                     "42725",
@@ -223,9 +223,9 @@ impl Lowering<'_> {
                 );
             }
             ("bool_and" | "bool_or" | "every", true) => {
-                self.require(arg, Type::Bool, "aggregate")?
+                self.require_type(arg, Type::Bool, "aggregate")?
             }
-            (_, true) => self.settle(arg)?,
+            (_, true) => self.resolve_unknown(arg)?,
             (_, false) => arg,
         };
         let ty = arg.ty;
@@ -243,10 +243,10 @@ impl Lowering<'_> {
                 "min" | "max",
                 Type::Bool | Type::Uuid | Type::Json | Type::Jsonb | Type::Bytea | Type::Xid,
             ) => {
-                return no_such(self);
+                return undefined_function(self);
             }
-            ("min", _) => (F::Min, text_for(ty)),
-            ("max", _) => (F::Max, text_for(ty)),
+            ("min", _) => (F::Min, min_max_type(ty)),
+            ("max", _) => (F::Max, min_max_type(ty)),
             ("bool_and" | "every", Type::Bool) => (F::BoolAnd, Type::Bool),
             ("bool_or", Type::Bool) => (F::BoolOr, Type::Bool),
             ("json_agg" | "jsonb_agg", _) => {
@@ -269,16 +269,16 @@ impl Lowering<'_> {
                 Some(array) => (F::ArrayAgg, array),
                 None => return unsupported(format!("arrays of {}", ty.name()), call.at),
             },
-            _ => return no_such(self),
+            _ => return undefined_function(self),
         };
         Ok((function, vec![arg], result))
     }
 
     fn window_call(&mut self, call: &Call<'_>, over: &ast::WindowType) -> Result<Typed, DbError> {
-        if let Place::Clause(what) = self.level().place {
+        if let ExprContext::Clause(clause) = self.level().context {
             return error(
                 "42P20",
-                format!("window functions are not allowed in {what}"),
+                format!("window functions are not allowed in {clause}"),
                 call.at,
             );
         }
@@ -301,7 +301,7 @@ impl Lowering<'_> {
                 (WindowFunction::Aggregate(Box::new(aggregate)), ty)
             }
             "percent_rank" => (WindowFunction::PercentRank, Type::Float8),
-            "cume_dist" => (WindowFunction::CumulativeShare, Type::Float8),
+            "cume_dist" => (WindowFunction::CumeDist, Type::Float8),
             "ntile" | "lag" | "lead" | "first_value" | "last_value" | "nth_value" => {
                 self.value_window(call)?
             }
@@ -310,7 +310,7 @@ impl Lowering<'_> {
         let mut partition = Vec::with_capacity(partition_by.len());
         for tree in partition_by {
             let typed = self.expr(tree)?;
-            let typed = self.settle(typed)?;
+            let typed = self.resolve_unknown(typed)?;
             let by = self.comparison(typed.ty);
             partition.push((typed.expr, by));
         }
@@ -353,14 +353,14 @@ impl Lowering<'_> {
             return unsupported(format!("this call of {name}"), call.at);
         };
         if name == "ntile" {
-            let groups = self.require(first, Type::Int4, name)?;
-            return Ok((WindowFunction::Tile(Box::new(groups.expr)), Type::Int4));
+            let groups = self.require_type(first, Type::Int4, name)?;
+            return Ok((WindowFunction::Ntile(Box::new(groups.expr)), Type::Int4));
         }
-        let first = self.settle(first)?;
+        let first = self.resolve_unknown(first)?;
         let ty = first.ty;
         let value = Box::new(first.expr);
         let mut integer = |this: &mut Self| match args.next() {
-            Some(typed) => Ok::<_, DbError>(this.require(typed, Type::Int4, name)?.expr),
+            Some(typed) => Ok::<_, DbError>(this.require_type(typed, Type::Int4, name)?.expr),
             None => Ok(Expr::Const(rowlock_model::Value::Int(1))),
         };
         let function = match name {
@@ -370,11 +370,11 @@ impl Lowering<'_> {
             _ => {
                 let offset = Box::new(integer(self)?);
                 let default = match args.next() {
-                    Some(typed) => self.require(typed, ty, name)?.expr,
+                    Some(typed) => self.require_type(typed, ty, name)?.expr,
                     None => Expr::Const(rowlock_model::Value::Null),
                 };
-                WindowFunction::Shifted {
-                    back: name == "lag",
+                WindowFunction::LeadLag {
+                    backward: name == "lag",
                     value,
                     offset,
                     default: Box::new(default),
@@ -395,9 +395,9 @@ impl Lowering<'_> {
             options,
             with_fill,
         } = key;
-        absent(with_fill.is_some(), "WITH FILL", self.begin)?;
+        reject_if(with_fill.is_some(), "WITH FILL", self.begin)?;
         let typed = self.expr(expr)?;
-        let typed = self.settle(typed)?;
+        let typed = self.resolve_unknown(typed)?;
         let key = self.sort_options(options, target, typed.ty, typed.at)?;
         Ok((key, typed))
     }
@@ -453,14 +453,14 @@ impl Lowering<'_> {
         let aggregates = std::mem::take(&mut self.level().aggregates);
         let mut windows = std::mem::take(&mut self.level().windows);
         for expr in outputs.iter_mut().chain(having.iter_mut()) {
-            self.regroup(expr, &mut keys)?;
+            self.substitute_group_refs(expr, &mut keys)?;
         }
         for each in &mut windows {
             let mut failed = None;
             walk::window(each, 0, &mut |e, depth| {
                 if depth == 0
                     && failed.is_none()
-                    && let Err(error) = self.regroup(e, &mut keys)
+                    && let Err(error) = self.substitute_group_refs(e, &mut keys)
                 {
                     failed = Some(error);
                 }
@@ -475,9 +475,9 @@ impl Lowering<'_> {
         let mut shift = |e: &mut Expr, depth: u32| {
             if let Expr::Group { level, index } = e
                 && *level == depth
-                && *index >= FIRST
+                && *index >= AGGREGATE_BASE
             {
-                *index = *index - FIRST + count;
+                *index = *index - AGGREGATE_BASE + count;
             }
             true
         };
@@ -496,11 +496,15 @@ impl Lowering<'_> {
         })
     }
 
-    fn regroup(&mut self, expr: &mut Expr, keys: &mut Vec<Expr>) -> Result<(), DbError> {
+    fn substitute_group_refs(
+        &mut self,
+        expr: &mut Expr,
+        keys: &mut Vec<Expr>,
+    ) -> Result<(), DbError> {
         let mut ungrouped = None;
         let level = self.levels.last();
         walk::expr(expr, 0, &mut |e, depth| {
-            let at_key = keys.iter().position(|key| *e == lift(key, depth));
+            let at_key = keys.iter().position(|key| *e == shift_levels(key, depth));
             if let Some(index) = at_key {
                 *e = Expr::Group {
                     level: depth,
@@ -516,7 +520,11 @@ impl Lowering<'_> {
                 } if *l == depth => {
                     let (entry, column) = (*entry, *column);
                     let dependent = level.is_some_and(|l| {
-                        determined(l.range.get(entry as usize).map(|e| &e.kind), entry, keys)
+                        is_functionally_dependent(
+                            l.range.get(entry as usize).map(|e| &e.kind),
+                            entry,
+                            keys,
+                        )
                     });
                     if dependent {
                         keys.push(Expr::Column {
@@ -545,7 +553,7 @@ impl Lowering<'_> {
             format!("{}.{}", e.alias, e.columns[column as usize].name)
         });
         let mention = level
-            .mentions
+            .column_refs
             .iter()
             .find(|(e, c, _)| (*e, *c) == (entry, column))
             .map(|(_, _, at)| *at);
@@ -561,7 +569,7 @@ impl Lowering<'_> {
 }
 
 /// `min` and `max` of `varchar` are those of `text`.
-fn text_for(ty: Type) -> Type {
+fn min_max_type(ty: Type) -> Type {
     match ty {
         Type::Varchar | Type::Name => Type::Text,
         other => other,
@@ -569,7 +577,7 @@ fn text_for(ty: Type) -> Type {
 }
 
 /// A key read `by` levels further in.
-fn lift(key: &Expr, by: u32) -> Expr {
+fn shift_levels(key: &Expr, by: u32) -> Expr {
     let mut key = key.clone();
     if by > 0 {
         walk::expr(&mut key, 0, &mut |e, depth| {
@@ -585,7 +593,7 @@ fn lift(key: &Expr, by: u32) -> Expr {
 }
 
 /// Whether the keys hold the primary key of a table, on which all its columns depend.
-fn determined(kind: Option<&RangeKind>, entry: u32, keys: &[Expr]) -> bool {
+fn is_functionally_dependent(kind: Option<&RangeKind>, entry: u32, keys: &[Expr]) -> bool {
     let Some(RangeKind::Table(table)) = kind else {
         return false;
     };

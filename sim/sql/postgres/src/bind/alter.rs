@@ -6,16 +6,16 @@ use rowlock_model::DbError;
 use sqlparser::ast;
 use sqlparser::ast::{AlterColumnOperation, AlterTableOperation};
 
-use super::ddl::done;
-use super::from::name_place;
+use super::ddl::bound_ddl;
+use super::from::name_offset;
 use super::table::NewTable;
-use super::{Lowered, Lowering, absent, ident, unsupported};
+use super::{Binder, BoundStatement, ident, reject_if, unsupported};
 use crate::parse::control::TableLockMode;
 use crate::plan::catalog::Table;
 use crate::plan::ddl::{AlterTable, Ddl};
 
 /// How an action locks its table (manual, `ALTER TABLE`).
-fn lock_of(operation: &AlterTableOperation) -> TableLockMode {
+fn required_lock(operation: &AlterTableOperation) -> TableLockMode {
     match operation {
         AlterTableOperation::ValidateConstraint { .. }
         | AlterTableOperation::AttachPartitionOf { .. }
@@ -30,8 +30,11 @@ fn lock_of(operation: &AlterTableOperation) -> TableLockMode {
     }
 }
 
-impl Lowering<'_> {
-    pub(super) fn alter_table(&mut self, alter: &ast::AlterTable) -> Result<Lowered, DbError> {
+impl Binder<'_> {
+    pub(super) fn alter_table(
+        &mut self,
+        alter: &ast::AlterTable,
+    ) -> Result<BoundStatement, DbError> {
         let ast::AlterTable {
             name,
             if_exists,
@@ -42,11 +45,11 @@ impl Lowering<'_> {
             table_type,
             end_token: _,
         } = alter;
-        let at = name_place(name, self.begin);
+        let at = name_offset(name, self.begin);
         let foreign = location.is_some() || on_cluster.is_some() || table_type.is_some();
-        absent(foreign, "options of other products", at)?;
-        let mode = operations.iter().map(lock_of).max();
-        let table = match self.changed_table(name, mode.unwrap_or(TableLockMode::AccessExclusive)) {
+        reject_if(foreign, "options of other products", at)?;
+        let mode = operations.iter().map(required_lock).max();
+        let table = match self.ddl_target(name, mode.unwrap_or(TableLockMode::AccessExclusive)) {
             Err(missing) if *if_exists && &*missing.code == "42P01" => {
                 let name = missing.message.split('"').nth(1).unwrap_or_default();
                 let ddl = Ddl::DropTables {
@@ -54,17 +57,17 @@ impl Lowering<'_> {
                     missing: vec![format!("relation \"{name}\"").into()],
                     cascade: false,
                 };
-                return Ok(done(ddl, "ALTER TABLE"));
+                return Ok(bound_ddl(ddl, "ALTER TABLE"));
             }
             found => found?,
         };
         // Later actions see the columns that earlier ones add.
-        let mut new = NewTable::of((*table).clone());
+        let mut new = NewTable::new((*table).clone());
         let mut actions = Vec::with_capacity(operations.len());
         for operation in operations {
             self.alter_operation(&mut new, operation, at, &mut actions)?;
         }
-        Ok(done(Ddl::AlterTable { table, actions }, "ALTER TABLE"))
+        Ok(bound_ddl(Ddl::AlterTable { table, actions }, "ALTER TABLE"))
     }
 
     fn alter_operation(
@@ -74,7 +77,7 @@ impl Lowering<'_> {
         at: usize,
         actions: &mut Vec<AlterTable>,
     ) -> Result<(), DbError> {
-        let family = !new.table.parents.is_empty()
+        let in_hierarchy = !new.table.parents.is_empty()
             || new.table.partitioned.is_some()
             || !self.catalog.children(new.table.id).is_empty();
         let own = matches!(
@@ -85,8 +88,8 @@ impl Lowering<'_> {
                 | AlterTableOperation::DisableTrigger { .. }
                 | AlterTableOperation::RenameTable { .. }
         );
-        absent(
-            family && !own,
+        reject_if(
+            in_hierarchy && !own,
             "this ALTER TABLE of a table with parents or children",
             at,
         )?;
@@ -97,7 +100,7 @@ impl Lowering<'_> {
                 column_def,
                 column_position,
             } => {
-                absent(column_position.is_some(), "the position of a column", at)?;
+                reject_if(column_position.is_some(), "the position of a column", at)?;
                 let name = ident(&column_def.name);
                 if new.table.column(&name).is_some() {
                     if *if_not_exists {
@@ -111,7 +114,7 @@ impl Lowering<'_> {
                         ),
                     ));
                 }
-                let before = Counts::of(new);
+                let before = ConstraintSnapshot::new(new);
                 self.added_column(new, column_def)?;
                 let column = new.table.columns.last().cloned();
                 actions.extend(column.map(|column| AlterTable::AddColumn {
@@ -119,18 +122,22 @@ impl Lowering<'_> {
                     sequence: new.sequences.pop(),
                     if_not_exists: *if_not_exists,
                 }));
-                before.added(new, actions);
+                before.push_added(new, actions);
             }
             AlterTableOperation::AddConstraint {
                 constraint,
                 not_valid,
             } => {
-                let may_wait = matches!(
+                let allows_not_valid = matches!(
                     constraint,
                     ast::TableConstraint::ForeignKey(_) | ast::TableConstraint::Check(_)
                 );
-                absent(*not_valid && !may_wait, "NOT VALID on this constraint", at)?;
-                let before = Counts::of(new);
+                reject_if(
+                    *not_valid && !allows_not_valid,
+                    "NOT VALID on this constraint",
+                    at,
+                )?;
+                let before = ConstraintSnapshot::new(new);
                 self.table_constraint(new, constraint)?;
                 for key in &mut new.foreign_keys[before.foreign_keys..] {
                     key.validated = !not_valid;
@@ -138,7 +145,7 @@ impl Lowering<'_> {
                 for check in &mut new.table.checks {
                     check.validated &= !not_valid || before.checks.contains(&check.name);
                 }
-                before.added(new, actions);
+                before.push_added(new, actions);
             }
             AlterTableOperation::DropColumn {
                 has_column_keyword: _,
@@ -157,7 +164,7 @@ impl Lowering<'_> {
                             });
                         }
                         None if *if_exists => {}
-                        None => return Err(no_column(&name, &new.table)),
+                        None => return Err(undefined_column(&name, &new.table)),
                     }
                 }
             }
@@ -169,7 +176,7 @@ impl Lowering<'_> {
                 if all && matches!(name.as_str(), "all" | "user") {
                     let keys = !new.table.foreign_keys.is_empty()
                         || self.catalog.is_referenced(new.table.id);
-                    absent(
+                    reject_if(
                         name == "all" && keys,
                         "foreign keys without their triggers",
                         at,
@@ -269,7 +276,7 @@ impl Lowering<'_> {
             AlterTableOperation::AlterColumn { column_name, op } => {
                 let name = ident(column_name);
                 let Some(column) = new.table.column(&name) else {
-                    return Err(no_column(&name, &new.table));
+                    return Err(undefined_column(&name, &new.table));
                 };
                 let action = self.alter_column(&new.table, column, op, at)?;
                 let known = &mut new.table.columns[column];
@@ -304,19 +311,22 @@ impl Lowering<'_> {
             AlterTableOperation::RenameConstraint { old_name, new_name } => {
                 let (from, to) = (ident(old_name), ident(new_name));
                 let table = &new.table;
-                let is_there = |name: &str| {
+                let has_constraint = |name: &str| {
                     let mut indexes = table.indexes.iter().filter(|i| i.constraint);
                     indexes.any(|i| *i.name == *name)
                         || table.checks.iter().any(|c| *c.name == *name)
                         || table.foreign_keys.iter().any(|f| *f.name == *name)
                 };
-                let message = |name: &str, what: &str| {
-                    format!("constraint \"{name}\" for table \"{}\" {what}", table.name)
+                let message = |name: &str, problem: &str| {
+                    format!(
+                        "constraint \"{name}\" for table \"{}\" {problem}",
+                        table.name
+                    )
                 };
-                if !is_there(&from) {
+                if !has_constraint(&from) {
                     return Err(DbError::postgres("42704", message(&from, "does not exist")));
                 }
-                if is_there(&to) {
+                if has_constraint(&to) {
                     let message = message(&to, "already exists").replace(" table ", " relation ");
                     return Err(DbError::postgres("42710", message));
                 }
@@ -380,7 +390,7 @@ fn cascades(behavior: Option<ast::DropBehavior>) -> bool {
     matches!(behavior, Some(ast::DropBehavior::Cascade))
 }
 
-fn no_column(name: &str, table: &Table) -> DbError {
+fn undefined_column(name: &str, table: &Table) -> DbError {
     DbError::postgres(
         "42703",
         format!(
@@ -391,16 +401,16 @@ fn no_column(name: &str, table: &Table) -> DbError {
 }
 
 /// How many constraints there were.
-struct Counts {
+struct ConstraintSnapshot {
     indexes: usize,
     exclusions: usize,
     checks: Vec<Arc<str>>,
     foreign_keys: usize,
 }
 
-impl Counts {
-    fn of(new: &NewTable) -> Counts {
-        Counts {
+impl ConstraintSnapshot {
+    fn new(new: &NewTable) -> ConstraintSnapshot {
+        ConstraintSnapshot {
             indexes: new.table.indexes.len(),
             exclusions: new.table.exclusions.len(),
             checks: new.table.checks.iter().map(|c| c.name.clone()).collect(),
@@ -409,7 +419,7 @@ impl Counts {
     }
 
     /// The constraints that were added since, as actions.
-    fn added(&self, new: &NewTable, actions: &mut Vec<AlterTable>) {
+    fn push_added(&self, new: &NewTable, actions: &mut Vec<AlterTable>) {
         for index in &new.table.indexes[self.indexes..] {
             actions.push(AlterTable::AddIndex(Box::new(index.clone())));
         }

@@ -7,14 +7,14 @@ use sqlparser::ast::{
 };
 
 use super::datatype::array_of;
-use super::names::Place;
-use super::operator::{Build, Candidate, candidate, choose};
+use super::names::ExprContext;
+use super::operator::{Candidate, Implementation, candidate, resolve_overload};
 use super::{
-    Lowering, Typed, absent, constant, error, functions, ident, place, server, unsupported,
+    Binder, Typed, constant, error, functions, ident, reject_if, server, start_offset, unsupported,
 };
 use crate::parse::tokens::start_of;
 use crate::plan::expr::{Compare, Expr, Function, HostFunction};
-use crate::plan::query::Wanted;
+use crate::plan::query::SubqueryKind;
 use crate::plan::types::Type;
 use crate::plan::types::coerce::Context;
 
@@ -36,7 +36,7 @@ pub(super) struct Call<'a> {
 
 impl<'a> Call<'a> {
     /// Takes a call apart, refusing what is not modelled.
-    fn read(f: &'a ast::Function) -> Result<Call<'a>, DbError> {
+    fn from_ast(f: &'a ast::Function) -> Result<Call<'a>, DbError> {
         let ast::Function {
             name,
             uses_odbc_syntax,
@@ -53,14 +53,14 @@ impl<'a> Call<'a> {
             .first()
             .and_then(|p| p.as_ident())
             .map_or(0, |i| start_of(i.span));
-        absent(*uses_odbc_syntax, "ODBC syntax", at)?;
-        absent(
+        reject_if(*uses_odbc_syntax, "ODBC syntax", at)?;
+        reject_if(
             !matches!(parameters, FunctionArguments::None),
             "function parameters",
             at,
         )?;
-        absent(!within_group.is_empty(), "WITHIN GROUP", at)?;
-        absent(null_treatment.is_some(), "IGNORE NULLS", at)?;
+        reject_if(!within_group.is_empty(), "WITHIN GROUP", at)?;
+        reject_if(null_treatment.is_some(), "IGNORE NULLS", at)?;
         let schema = match &name.0[..] {
             [schema, _] => schema.as_ident().map(ident),
             _ => None,
@@ -82,12 +82,12 @@ impl<'a> Call<'a> {
             FunctionArguments::Subquery(_) => {
                 return unsupported("a sub-select as function argument", at);
             }
-            FunctionArguments::List(list) => call.read_list(list)?,
+            FunctionArguments::List(list) => call.parse_arguments(list)?,
         }
         Ok(call)
     }
 
-    fn read_list(&mut self, list: &'a ast::FunctionArgumentList) -> Result<(), DbError> {
+    fn parse_arguments(&mut self, list: &'a ast::FunctionArgumentList) -> Result<(), DbError> {
         let ast::FunctionArgumentList {
             duplicate_treatment,
             args,
@@ -140,17 +140,17 @@ impl<'a> Call<'a> {
     }
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// A function call.
     pub(super) fn function(&mut self, f: &ast::Function) -> Result<Typed, DbError> {
         if let FunctionArguments::Subquery(query) = &f.args
             && f.name.to_string().eq_ignore_ascii_case("array")
         {
             // `ARRAY(SELECT ..)` is read as a function call.
-            let plan = self.subplan(query, Wanted::Rows)?;
-            return self.array_subquery(plan, place(f, self.begin));
+            let plan = self.subplan(query, SubqueryKind::Rows)?;
+            return self.array_subquery(plan, start_offset(f, self.begin));
         }
-        let mut call = Call::read(f)?;
+        let mut call = Call::from_ast(f)?;
         if call.schema.is_some() {
             return self.user_call(&call);
         }
@@ -188,7 +188,7 @@ impl Lowering<'_> {
                     call.at,
                 );
             }
-            "pg_typeof" => return self.type_of(&call),
+            "pg_typeof" => return self.pg_typeof(&call),
             "make_interval" if call.names.iter().any(Option::is_some) => {
                 return self.named_interval(&call);
             }
@@ -198,10 +198,10 @@ impl Lowering<'_> {
             | "txid_snapshot_xmax"
             | "pg_visible_in_snapshot" => return self.snapshot_function(&call),
             name if super::series::returns_set(name) => {
-                if let Place::Clause(what) = self.level().place {
+                if let ExprContext::Clause(clause) = self.level().context {
                     return error(
                         "0A000",
-                        format!("set-returning functions are not allowed in {what}"),
+                        format!("set-returning functions are not allowed in {clause}"),
                         call.at,
                     );
                 }
@@ -223,7 +223,7 @@ impl Lowering<'_> {
                 Some(row) => row,
                 None => self.expr(arg)?,
             };
-            self.known_param(&mut typed);
+            self.resolve_param_type(&mut typed);
             args.push(typed);
         }
         self.call(&call.name, args, call.at)
@@ -233,7 +233,7 @@ impl Lowering<'_> {
     fn user_call(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
         let schema = self.function_schema(call.schema.clone(), call.at)?;
         let schema = schema.as_deref();
-        absent(
+        reject_if(
             !call.is_plain(),
             "aggregate syntax on a plain function",
             call.at,
@@ -277,18 +277,18 @@ impl Lowering<'_> {
             Some(_) => Vec::new(),
         };
         candidates.extend(self.user_candidates(schema, name, &types));
-        match choose(&candidates, &types) {
-            Ok(chosen) => self.build(&chosen, args, at),
+        match resolve_overload(&candidates, &types) {
+            Ok(chosen) => self.build_call(&chosen, args, at),
             Err(ambiguous) => {
                 let shown: Vec<String> = types.iter().map(|t| self.type_name(*t)).collect();
-                let full = super::from::shown(schema, name);
+                let full = super::from::display_name(schema, name);
                 let signature = format!("{full}({})", shown.join(", "));
                 if ambiguous {
                     return error("42725", format!("function {signature} is not unique"), at);
                 }
                 if is_plain
                     && (server::has_function(name, &shown)
-                        || (candidates.is_empty() && is_known_elsewhere(name)))
+                        || (candidates.is_empty() && is_unmodeled_builtin(name)))
                     && self.catalog.routines(None, name).is_empty()
                 {
                     return unsupported(format!("the function {name}"), at);
@@ -339,7 +339,7 @@ impl Lowering<'_> {
     }
 
     /// A word without parentheses that is a function for the server.
-    pub(super) fn word_function(&mut self, name: &ast::Ident) -> Option<Typed> {
+    pub(super) fn identifier_function(&mut self, name: &ast::Ident) -> Option<Typed> {
         if name.quote_style.is_some() {
             return None;
         }
@@ -366,7 +366,7 @@ impl Lowering<'_> {
         let exprs: Vec<Expr> = list.into_iter().map(|t| t.expr).collect();
         let expr = match call.name.as_str() {
             "coalesce" => Expr::Coalesce(exprs),
-            name => Expr::Extreme {
+            name => Expr::MinMax {
                 greatest: name == "greatest",
                 by: self.comparison(ty),
                 args: exprs,
@@ -380,7 +380,7 @@ impl Lowering<'_> {
             return error("42601", "syntax error at or near \")\"", call.at);
         };
         let (left, right) = (self.expr(a)?, self.expr(b)?);
-        let ty = if left.is_open() { right.ty } else { left.ty };
+        let ty = if left.is_untyped() { right.ty } else { left.ty };
         let (by, left, right) = self.compare(Compare::Eq, left, right, call.at)?;
         let ty = if ty == Type::Unknown { Type::Text } else { ty };
         let expr = Expr::NullIf {
@@ -395,13 +395,13 @@ impl Lowering<'_> {
         let mut fields = Vec::with_capacity(args.len());
         for arg in args {
             let typed = self.expr(arg)?;
-            let typed = self.settle(typed)?;
+            let typed = self.resolve_unknown(typed)?;
             fields.push((typed.expr, typed.ty));
         }
         Ok(fields)
     }
 
-    fn type_of(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
+    fn pg_typeof(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
         let [arg] = call.args.as_slice() else {
             return unsupported("pg_typeof of several values", call.at);
         };
@@ -465,7 +465,7 @@ impl Lowering<'_> {
                     return unsupported("this call", call.at);
                 };
                 let xid = self.expr(first)?;
-                let xid = self.require(xid, Type::Xid8, "pg_visible_in_snapshot")?;
+                let xid = self.require_type(xid, Type::Xid8, "pg_visible_in_snapshot")?;
                 (HostFunction::XactIsVisible, vec![xid.expr], Type::Bool)
             }
             name if name.ends_with("xmin") => (HostFunction::SnapshotXmin, Vec::new(), ty),
@@ -489,7 +489,7 @@ impl Lowering<'_> {
         let pure = |types: Vec<Type>, result, function| Candidate {
             args: types,
             result,
-            build: Build::Pure(function),
+            implementation: Implementation::Pure(function),
         };
         let chosen = match (name, first, element, args.len()) {
             ("array_length" | "array_upper", Some(a), Some(_), 2) => {
@@ -514,7 +514,7 @@ impl Lowering<'_> {
                 None => return Ok(None),
             },
             ("concat" | "concat_ws" | "format", Some(_), _, _) => {
-                return self.any_text(name, args, at).map(Some);
+                return self.text_output_call(name, args, at).map(Some);
             }
             ("to_json" | "array_to_json" | "row_to_json", Some(Type::Json), _, 1) => {
                 return Ok(Some(args[0].clone()));
@@ -535,7 +535,7 @@ impl Lowering<'_> {
             }
             ("jsonb_build_array" | "json_build_array", _, _, _) => {
                 return self
-                    .json_list(name == "jsonb_build_array", args, at)
+                    .json_array(name == "jsonb_build_array", args, at)
                     .map(Some);
             }
             (
@@ -554,7 +554,7 @@ impl Lowering<'_> {
                 return Ok(Some(Typed::new(expr, Type::Int4, at)));
             }
             ("quote_literal", Some(ty), _, 1) if ty != Type::Text && ty != Type::Unknown => {
-                return self.any_text("quote_literal", args, at).map(Some);
+                return self.text_output_call("quote_literal", args, at).map(Some);
             }
             (
                 "int4" | "int8" | "text" | "numeric" | "float8" | "varchar" | "bool",
@@ -575,14 +575,19 @@ impl Lowering<'_> {
             }
             _ => return Ok(None),
         };
-        self.build(&chosen, args.to_vec(), at).map(Some)
+        self.build_call(&chosen, args.to_vec(), at).map(Some)
     }
 
     /// Functions that take values of any type as their output text.
-    fn any_text(&mut self, name: &str, args: &[Typed], at: usize) -> Result<Typed, DbError> {
+    fn text_output_call(
+        &mut self,
+        name: &str,
+        args: &[Typed],
+        at: usize,
+    ) -> Result<Typed, DbError> {
         let mut texts = Vec::with_capacity(args.len());
         for arg in args {
-            let typed = self.settle(arg.clone())?;
+            let typed = self.resolve_unknown(arg.clone())?;
             texts.push(if typed.ty == Type::Text {
                 typed.expr
             } else {
@@ -594,7 +599,7 @@ impl Lowering<'_> {
         }
         let function = match name {
             "concat" => Function::ConcatAll,
-            "concat_ws" => Function::ConcatWith,
+            "concat_ws" => Function::ConcatWs,
             "quote_literal" => Function::QuoteLiteral,
             _ => Function::Format,
         };
@@ -606,20 +611,20 @@ impl Lowering<'_> {
     }
 
     /// `ceil(x)` and `floor(x)`, which the parser has nodes for.
-    pub(super) fn one_argument(
+    pub(super) fn unary_call(
         &mut self,
         name: &str,
         arg: &ast::Expr,
         at: usize,
     ) -> Result<Typed, DbError> {
         let mut typed = self.expr(arg)?;
-        self.known_param(&mut typed);
+        self.resolve_param_type(&mut typed);
         self.call(name, vec![typed], at)
     }
 
     /// `-x`.
     pub(super) fn negate(&mut self, mut typed: Typed, at: usize) -> Result<Typed, DbError> {
-        self.known_param(&mut typed);
+        self.resolve_param_type(&mut typed);
         if let Expr::Const(value) = &typed.expr {
             let negated = match value {
                 Value::Int(i) => i.checked_neg().map(Value::Int),
@@ -642,15 +647,15 @@ impl Lowering<'_> {
             Type::Numeric,
         ]
         .iter()
-        .map(|t| candidate(&[*t], *t, Build::Pure(Function::Negate(*t))))
+        .map(|t| candidate(&[*t], *t, Implementation::Pure(Function::Negate(*t))))
         .chain([candidate(
             &[Type::Interval],
             Type::Interval,
-            Build::Pure(Function::IntervalNegate),
+            Implementation::Pure(Function::IntervalNegate),
         )])
         .collect();
-        match choose(&candidates, &[typed.ty]) {
-            Ok(chosen) => self.build(&chosen, vec![typed], at),
+        match resolve_overload(&candidates, &[typed.ty]) {
+            Ok(chosen) => self.build_call(&chosen, vec![typed], at),
             Err(true) => error("42725", "operator is not unique: - unknown", at),
             Err(false) => error(
                 "42883",
@@ -673,20 +678,20 @@ impl Lowering<'_> {
     }
 
     /// A place in the statement where aggregates may stand.
-    pub(super) fn at_place<T>(
+    pub(super) fn in_context<T>(
         &mut self,
-        place: Place,
+        place: ExprContext,
         body: impl FnOnce(&mut Self) -> Result<T, DbError>,
     ) -> Result<T, DbError> {
-        let before = std::mem::replace(&mut self.level().place, place);
+        let before = std::mem::replace(&mut self.level().context, place);
         let result = body(self);
-        self.level().place = before;
+        self.level().context = before;
         result
     }
 }
 
 /// Whether a name is a function of PostgreSQL that is not modelled, as far as is known here.
-fn is_known_elsewhere(name: &str) -> bool {
+fn is_unmodeled_builtin(name: &str) -> bool {
     name.starts_with("pg_")
         || name.starts_with("json")
         || name.starts_with("regexp_")

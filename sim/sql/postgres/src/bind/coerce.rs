@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
 
-use super::{Lowering, Typed, error};
+use super::{Binder, Typed, error};
 use crate::plan::catalog::EnumType;
 use crate::plan::expr::{Comparison, Expr, HostFunction};
 use crate::plan::qualified;
-use crate::plan::types::coerce::{Context, can_coerce, common_type, is_binary};
+use crate::plan::types::coerce::{Context, can_coerce, common_type, is_binary_coercible};
 use crate::plan::types::convert::{Conversion, convert};
-use crate::plan::types::{Declared, Type};
+use crate::plan::types::{DeclaredType, Type};
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// The enumeration behind a type, or behind the elements of an array.
-    pub(super) fn labels(&self, ty: Type) -> Option<Arc<EnumType>> {
+    pub(super) fn enum_of(&self, ty: Type) -> Option<Arc<EnumType>> {
         match ty {
             Type::Enum(id) | Type::Array(&Type::Enum(id)) => self.catalog.enum_by_id(id),
             _ => None,
@@ -23,7 +23,7 @@ impl Lowering<'_> {
 
     /// The name of a type in messages.
     pub(super) fn type_name(&self, ty: Type) -> String {
-        match self.labels(ty) {
+        match self.enum_of(ty) {
             Some(labels) if matches!(ty, Type::Array(_)) => format!("{}[]", labels.name),
             Some(labels) => labels.name.to_string(),
             None => ty.name().to_owned(),
@@ -36,7 +36,7 @@ impl Lowering<'_> {
             Type::Char => Comparison::Char,
             Type::Jsonb => Comparison::Jsonb,
             Type::Array(element) => self.comparison(*element),
-            _ => match self.labels(ty) {
+            _ => match self.enum_of(ty) {
                 Some(labels) => Comparison::Enum(labels),
                 None => Comparison::Plain,
             },
@@ -50,7 +50,7 @@ impl Lowering<'_> {
     pub(super) fn coerce(
         &mut self,
         typed: Typed,
-        target: impl Into<Declared>,
+        target: impl Into<DeclaredType>,
         context: Context,
     ) -> Result<Option<Typed>, DbError> {
         let target = target.into();
@@ -66,19 +66,19 @@ impl Lowering<'_> {
                 ty: target.ty,
                 ..typed
             };
-            return self.apply(typed, target, context).map(Some);
+            return self.apply_cast(typed, target, context).map(Some);
         }
         if !can_coerce(typed.ty, target.ty, context) {
             return Ok(None);
         }
-        self.apply(typed, target, context).map(Some)
+        self.apply_cast(typed, target, context).map(Some)
     }
 
     /// Adds the conversion, if it does anything.
-    fn apply(
+    fn apply_cast(
         &mut self,
         typed: Typed,
-        target: Declared,
+        target: DeclaredType,
         context: Context,
     ) -> Result<Typed, DbError> {
         let at = typed.at;
@@ -98,15 +98,15 @@ impl Lowering<'_> {
         // A `regclass` is a name here and an `oid` a number: what is binary on the server is not.
         let by_name =
             typed.ty != target.ty && (typed.ty == Type::RegClass || target.ty == Type::RegClass);
-        if same_modifier && (is_binary(typed.ty, target.ty) || widening) && !by_name {
+        if same_modifier && (is_binary_coercible(typed.ty, target.ty) || widening) && !by_name {
             return Ok(result(typed.expr));
         }
         if let Some(host) = self.host_cast(&typed, target.ty)? {
             return Ok(result(host));
         }
-        let labels = self.labels(target.ty);
+        let labels = self.enum_of(target.ty);
         if let Expr::Const(value) = &typed.expr {
-            let how = Conversion {
+            let conversion = Conversion {
                 from: typed.ty,
                 to: target.ty,
                 modifier: target.modifier,
@@ -115,7 +115,7 @@ impl Lowering<'_> {
             };
             // Only the reading of a literal has a place in the text for the server; the others are
             // evaluated early by it too, but reported without one.
-            let converted = convert(value, how).map_err(|e| match typed.ty {
+            let converted = convert(value, conversion).map_err(|e| match typed.ty {
                 Type::Unknown => e.at(at),
                 _ => e,
             })?;
@@ -164,7 +164,7 @@ impl Lowering<'_> {
         if !found {
             return error("42P01", format!("relation \"{name}\" does not exist"), at);
         }
-        let shown = qualified::shown(self.catalog, schema, &folded);
+        let shown = qualified::regclass_name(self.catalog, schema, &folded);
         Ok(Expr::Const(Value::text(shown)))
     }
 
@@ -172,11 +172,11 @@ impl Lowering<'_> {
     ///
     /// # Errors
     /// 42804 in the words of `what`.
-    pub(super) fn require(
+    pub(super) fn require_type(
         &mut self,
         typed: Typed,
         target: Type,
-        what: &str,
+        construct: &str,
     ) -> Result<Typed, DbError> {
         let (ty, at) = (typed.ty, typed.at);
         match self.coerce(typed, target, Context::Implicit)? {
@@ -184,7 +184,7 @@ impl Lowering<'_> {
             None => error(
                 "42804",
                 format!(
-                    "argument of {what} must be type {}, not type {}",
+                    "argument of {construct} must be type {}, not type {}",
                     self.type_name(target),
                     self.type_name(ty)
                 ),
@@ -197,8 +197,8 @@ impl Lowering<'_> {
     ///
     /// # Errors
     /// 42804.
-    pub(super) fn condition(&mut self, typed: Typed, what: &str) -> Result<Expr, DbError> {
-        Ok(self.require(typed, Type::Bool, what)?.expr)
+    pub(super) fn condition(&mut self, typed: Typed, construct: &str) -> Result<Expr, DbError> {
+        Ok(self.require_type(typed, Type::Bool, construct)?.expr)
     }
 
     /// The value for a column.
@@ -233,10 +233,10 @@ impl Lowering<'_> {
     pub(super) fn unify(
         &mut self,
         mut list: Vec<Typed>,
-        what: &str,
+        construct: &str,
     ) -> Result<(Vec<Typed>, Type), DbError> {
         for typed in &mut list {
-            self.known_param(typed);
+            self.resolve_param_type(typed);
         }
         let types: Vec<Type> = list.iter().map(|t| t.ty).collect();
         let common = match common_type(&types) {
@@ -246,7 +246,7 @@ impl Lowering<'_> {
                 return error(
                     "42804",
                     format!(
-                        "{what} types {} and {} cannot be matched",
+                        "{construct} types {} and {} cannot be matched",
                         self.type_name(a),
                         self.type_name(b)
                     ),
@@ -256,13 +256,13 @@ impl Lowering<'_> {
         };
         let mut out = Vec::with_capacity(list.len());
         for typed in list {
-            out.push(self.require(typed, common, what)?);
+            out.push(self.require_type(typed, common, construct)?);
         }
         Ok((out, common))
     }
 
     /// Gives a parameter the type that it was found to have.
-    pub(super) fn known_param(&self, typed: &mut Typed) {
+    pub(super) fn resolve_param_type(&self, typed: &mut Typed) {
         if let Expr::Param(index) = typed.expr
             && typed.ty == Type::Unknown
         {
@@ -271,8 +271,8 @@ impl Lowering<'_> {
     }
 
     /// An expression whose type must be known by now: open literals become text.
-    pub(super) fn settle(&mut self, typed: Typed) -> Result<Typed, DbError> {
-        if typed.is_open() {
+    pub(super) fn resolve_unknown(&mut self, typed: Typed) -> Result<Typed, DbError> {
+        if typed.is_untyped() {
             let fallback = typed.clone();
             return Ok(self
                 .coerce(typed, Type::Text, Context::Implicit)?

@@ -5,16 +5,16 @@ use sqlparser::ast::{AccessExpr, DataType, Expr, SelectItem, SetExpr};
 use super::ident;
 
 /// How sure a name is: a column's or function's is better than a type's.
-fn strength(e: &Expr) -> Option<(String, u8)> {
+fn name_with_strength(e: &Expr) -> Option<(String, u8)> {
     let sure = |s: &str| Some((s.to_owned(), 2));
     match e {
         Expr::Identifier(name) => Some((ident(name), 2)),
         Expr::CompoundIdentifier(parts) => parts.last().map(|p| (ident(p), 2)),
-        Expr::Nested(inner) => strength(inner),
-        Expr::Collate { expr, .. } => strength(expr),
+        Expr::Nested(inner) => name_with_strength(inner),
+        Expr::Collate { expr, .. } => name_with_strength(expr),
         Expr::CompoundFieldAccess { root, access_chain } => match access_chain.last() {
-            Some(AccessExpr::Dot(field)) => strength(field),
-            _ => strength(root),
+            Some(AccessExpr::Dot(field)) => name_with_strength(field),
+            _ => name_with_strength(root),
         },
         Expr::Function(f) => {
             let name = f.name.0.last()?.as_ident().map(ident)?;
@@ -22,20 +22,21 @@ fn strength(e: &Expr) -> Option<(String, u8)> {
         }
         Expr::Cast {
             expr, data_type, ..
-        } => match strength(expr) {
+        } => match name_with_strength(expr) {
             Some((name, 2)) => Some((name, 2)),
             _ => Some((type_name(data_type), 1)),
         },
         Expr::TypedString(t) => Some((type_name(&t.data_type), 1)),
         Expr::Interval(_) => Some(("interval".to_owned(), 1)),
-        Expr::Case { else_result, .. } => match else_result.as_deref().and_then(strength) {
+        Expr::Case { else_result, .. } => match else_result.as_deref().and_then(name_with_strength)
+        {
             Some((name, 2)) => Some((name, 2)),
             _ => Some(("case".to_owned(), 1)),
         },
         Expr::Exists { negated: false, .. } => sure("exists"),
         Expr::Subquery(query) => match &*query.body {
             SetExpr::Select(select) => match select.projection.first()? {
-                SelectItem::UnnamedExpr(e) => strength(e).filter(|(_, s)| *s == 2),
+                SelectItem::UnnamedExpr(e) => name_with_strength(e).filter(|(_, s)| *s == 2),
                 SelectItem::ExprWithAlias { alias, .. } => Some((ident(alias), 2)),
                 _ => None,
             },
@@ -59,8 +60,8 @@ fn strength(e: &Expr) -> Option<(String, u8)> {
 }
 
 /// The name of a result column without an alias.
-pub(super) fn name_of(e: &Expr) -> String {
-    strength(e).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
+pub(super) fn column_name(e: &Expr) -> String {
+    name_with_strength(e).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
 }
 
 /// The catalogue's name of a type, as a cast names its column.

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use sqlparser::ast;
 
-use super::names::{Place, entry};
-use super::{Lowering, error, ident, unsupported};
+use super::names::{ExprContext, entry};
+use super::{Binder, error, ident, unsupported};
 use crate::parse::arbiter;
 use crate::plan::catalog::{Index, Table};
 use crate::plan::expr::Expr;
 use crate::plan::query::{OutputColumn, RangeKind};
 use crate::plan::write::{ConflictAction, OnConflict};
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// `ON CONFLICT` of an insert whose target is entry 0 of the innermost level.
     pub(super) fn on_conflict(
         &mut self,
@@ -30,7 +30,7 @@ impl Lowering<'_> {
             Some(target) => {
                 // The server looks through all indexes of the table, and keeps their locks.
                 self.lock_target(table, true);
-                self.arbiters(table, target, at)?
+                self.infer_arbiters(table, target, at)?
             }
         };
         let action = match action {
@@ -88,7 +88,8 @@ impl Lowering<'_> {
         }
         let filter = match selection {
             Some(tree) => {
-                let typed = self.at_place(Place::Clause("WHERE"), |this| this.expr(tree))?;
+                let typed =
+                    self.in_context(ExprContext::Clause("WHERE"), |this| this.expr(tree))?;
                 Some(self.condition(typed, "WHERE")?)
             }
             None => None,
@@ -101,7 +102,7 @@ impl Lowering<'_> {
     }
 
     /// The unique indexes that a conflict target means.
-    fn arbiters(
+    fn infer_arbiters(
         &mut self,
         table: &Arc<Table>,
         target: &ast::ConflictTarget,
@@ -137,24 +138,25 @@ impl Lowering<'_> {
             }
             ast::ConflictTarget::Columns { columns, predicate } => (columns, predicate),
         };
-        let mut wanted = Vec::with_capacity(columns.len());
+        let mut target_keys = Vec::with_capacity(columns.len());
         for name in columns {
             // The server points at the parenthesis.
             let list = columns
                 .first()
                 .map_or(at, |c| crate::parse::tokens::start_of(c.span));
             let list = self.parenthesis_before(list);
-            let expr = match arbiter::read_back(name, self.text) {
+            let expr = match arbiter::decode(name, self.text) {
                 Some(tree) => {
-                    self.at_place(Place::Clause("ON CONFLICT"), |this| this.expr(&tree))?
+                    self.in_context(ExprContext::Clause("ON CONFLICT"), |this| this.expr(&tree))?
                 }
                 None => self.column(name).map_err(|e| e.at(list))?,
             };
-            wanted.push(expr.expr);
+            target_keys.push(expr.expr);
         }
         let predicate = match predicate {
             Some(tree) => {
-                let typed = self.at_place(Place::Clause("WHERE"), |this| this.expr(tree))?;
+                let typed =
+                    self.in_context(ExprContext::Clause("WHERE"), |this| this.expr(tree))?;
                 Some(self.condition(typed, "WHERE")?)
             }
             None => None,
@@ -163,7 +165,7 @@ impl Lowering<'_> {
             .indexes
             .iter()
             .enumerate()
-            .filter(|(_, index)| arbitrates(index, &wanted, predicate.as_ref()))
+            .filter(|(_, index)| is_arbiter(index, &target_keys, predicate.as_ref()))
             .map(|(i, _)| i)
             .collect();
         if found.iter().any(|i| table.indexes[*i].deferrable) {
@@ -183,9 +185,9 @@ impl Lowering<'_> {
 }
 
 /// Whether an index has exactly these keys, and a predicate that the given one implies.
-fn arbitrates(index: &Index, wanted: &[Expr], predicate: Option<&Expr>) -> bool {
-    let keys_match = index.keys.iter().all(|k| wanted.contains(&k.expr))
-        && wanted
+fn is_arbiter(index: &Index, target_keys: &[Expr], predicate: Option<&Expr>) -> bool {
+    let keys_match = index.keys.iter().all(|k| target_keys.contains(&k.expr))
+        && target_keys
             .iter()
             .all(|w| index.keys.iter().any(|k| k.expr == *w));
     if !index.unique || !keys_match {

@@ -5,12 +5,12 @@ use std::sync::{Mutex, PoisonError};
 use rowlock_model::DbError;
 use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInfo, TimezoneInfo};
 
-use super::{Lowering, error, ident, unsupported};
+use super::{Binder, error, ident, unsupported};
 use crate::plan::catalog::Relation;
-use crate::plan::types::{Declared, Modifier, Type, range};
+use crate::plan::types::{DeclaredType, Modifier, Type, range};
 
 /// Array types that are modelled; an array's element type must live as long as the program.
-const ELEMENTS: [(&Type, Type); 21] = [
+const ARRAY_TYPES: [(&Type, Type); 21] = [
     (&Type::Bool, Type::Array(&Type::Bool)),
     (&Type::Int2, Type::Array(&Type::Int2)),
     (&Type::Int4, Type::Array(&Type::Int4)),
@@ -37,9 +37,9 @@ const ELEMENTS: [(&Type, Type); 21] = [
 /// The array of an element type, if it is modelled.
 pub(super) fn array_of(element: Type) -> Option<Type> {
     if let Type::Enum(_) = element {
-        return Some(Type::Array(lasting(element)));
+        return Some(Type::Array(intern(element)));
     }
-    ELEMENTS
+    ARRAY_TYPES
         .iter()
         .find(|(e, _)| **e == element)
         .map(|(_, a)| *a)
@@ -47,7 +47,7 @@ pub(super) fn array_of(element: Type) -> Option<Type> {
 
 /// An enumeration as the element of an array. Each is kept once for all catalogues, whose numbers
 /// for their types are the same.
-fn lasting(element: Type) -> &'static Type {
+fn intern(element: Type) -> &'static Type {
     static KEPT: Mutex<Vec<&'static Type>> = Mutex::new(Vec::new());
     let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(known) = kept.iter().find(|known| ***known == element) {
@@ -71,14 +71,14 @@ fn fraction(digits: Option<u64>) -> Option<Modifier> {
     digits.map(|d| Modifier::Fraction(d.min(6) as u32))
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// The type that a name means.
     ///
     /// # Errors
     /// 42704 `type "x" does not exist`, or `unsupported`.
-    pub(super) fn data_type(&self, ty: &DataType, at: usize) -> Result<Declared, DbError> {
-        let plain = |ty: Type| Ok(Declared::from(ty));
-        let with = |ty: Type, modifier: Option<Modifier>| Ok(Declared { ty, modifier });
+    pub(super) fn data_type(&self, ty: &DataType, at: usize) -> Result<DeclaredType, DbError> {
+        let plain = |ty: Type| Ok(DeclaredType::from(ty));
+        let with = |ty: Type, modifier: Option<Modifier>| Ok(DeclaredType { ty, modifier });
         match ty {
             DataType::Boolean | DataType::Bool => plain(Type::Bool),
             DataType::SmallInt(None) | DataType::Int2(None) => plain(Type::Int2),
@@ -160,7 +160,7 @@ impl Lowering<'_> {
         }
     }
 
-    fn named_type(&self, parts: &[String], at: usize) -> Result<Declared, DbError> {
+    fn named_type(&self, parts: &[String], at: usize) -> Result<DeclaredType, DbError> {
         let name = parts.last().map_or("", String::as_str);
         let schema = parts.len().checked_sub(2).map(|at| parts[at].as_str());
         let ty = match name {
@@ -206,7 +206,7 @@ impl Lowering<'_> {
                 }
             },
         };
-        Ok(Declared::from(ty))
+        Ok(DeclaredType::from(ty))
     }
 }
 

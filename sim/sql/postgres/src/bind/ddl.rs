@@ -5,9 +5,9 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use sqlparser::ast;
 
-use super::from::{name_place, no_relation};
-use super::table::plain;
-use super::{Lowered, Lowering, absent, error, ident, unsupported};
+use super::from::{name_offset, undefined_relation};
+use super::table::bare_column;
+use super::{Binder, BoundStatement, error, ident, reject_if, unsupported};
 use crate::parse::control::TableLockMode;
 use crate::plan::PlanKind;
 use crate::plan::catalog::{EnumType, Relation, RelationId, Sequence, Table};
@@ -19,12 +19,12 @@ use crate::plan::types::{EnumId, Type};
 const EXTENSIONS: [&str; 3] = ["pgrowlocks", "btree_gist", "uuid-ossp"];
 
 /// A plan of the schema.
-pub(super) fn done(ddl: Ddl, tag: &'static str) -> Lowered {
+pub(super) fn bound_ddl(ddl: Ddl, tag: &'static str) -> BoundStatement {
     (PlanKind::Ddl(Box::new(ddl)), Vec::new(), tag)
 }
 
-impl Lowering<'_> {
-    pub(super) fn ddl(&mut self, tree: &ast::Statement) -> Result<Lowered, DbError> {
+impl Binder<'_> {
+    pub(super) fn ddl(&mut self, tree: &ast::Statement) -> Result<BoundStatement, DbError> {
         let at = self.begin;
         match tree {
             ast::Statement::CreateTable(create) => self.create_table(create),
@@ -42,7 +42,7 @@ impl Lowering<'_> {
                 name,
                 sequence_options,
             } => {
-                absent(*temporary, "temporary sequences", at)?;
+                reject_if(*temporary, "temporary sequences", at)?;
                 let (schema, name) = self.new_name(name, at)?;
                 let ty = sequence_type(sequence_options);
                 let sequence = self.sequence(&schema, &name, ty, sequence_options)?;
@@ -50,7 +50,7 @@ impl Lowering<'_> {
                     sequence,
                     if_not_exists: *if_not_exists,
                 };
-                Ok(done(ddl, "CREATE SEQUENCE"))
+                Ok(bound_ddl(ddl, "CREATE SEQUENCE"))
             }
             ast::Statement::CreateSchema {
                 schema_name: ast::SchemaName::Simple(name),
@@ -61,13 +61,13 @@ impl Lowering<'_> {
                 default_collate_spec: None,
                 clone: None,
             } => {
-                let (above, name) = self.split_name(name, at)?;
-                absent(above.is_some(), "a schema in a schema", at)?;
+                let (qualifier, name) = self.split_name(name, at)?;
+                reject_if(qualifier.is_some(), "a schema in a schema", at)?;
                 let ddl = Ddl::CreateSchema {
                     name: name.into(),
                     if_not_exists: *if_not_exists,
                 };
-                Ok(done(ddl, "CREATE SCHEMA"))
+                Ok(bound_ddl(ddl, "CREATE SCHEMA"))
             }
             ast::Statement::CreateExtension(create) => {
                 let name = ident(&create.name);
@@ -79,7 +79,7 @@ impl Lowering<'_> {
                     name: name.into(),
                     if_not_exists: create.if_not_exists,
                 };
-                Ok(done(ddl, "CREATE EXTENSION"))
+                Ok(bound_ddl(ddl, "CREATE EXTENSION"))
             }
             ast::Statement::CreateType {
                 name,
@@ -93,11 +93,16 @@ impl Lowering<'_> {
                         table.schema = schema;
                         table.is_type = true;
                         for attribute in attributes {
-                            absent(attribute.collation.is_some(), "collations here", at)?;
+                            reject_if(attribute.collation.is_some(), "collations here", at)?;
                             let declared = self.data_type(&attribute.data_type, at)?;
-                            table.columns.push(plain(&ident(&attribute.name), declared));
+                            table
+                                .columns
+                                .push(bare_column(&ident(&attribute.name), declared));
                         }
-                        return Ok(done(Ddl::CreateComposite(Box::new(table)), "CREATE TYPE"));
+                        return Ok(bound_ddl(
+                            Ddl::CreateComposite(Box::new(table)),
+                            "CREATE TYPE",
+                        ));
                     }
                     _ => return unsupported("this kind of type", at),
                 };
@@ -107,7 +112,7 @@ impl Lowering<'_> {
                     name: name.into(),
                     labels: labels.iter().map(|l| Arc::from(l.value.as_str())).collect(),
                 });
-                Ok(done(ddl, "CREATE TYPE"))
+                Ok(bound_ddl(ddl, "CREATE TYPE"))
             }
             ast::Statement::Drop {
                 object_type,
@@ -119,7 +124,7 @@ impl Lowering<'_> {
                 temporary,
                 table,
             } => {
-                absent(
+                reject_if(
                     *purge || *temporary || table.is_some(),
                     "this form of DROP",
                     at,
@@ -146,7 +151,7 @@ impl Lowering<'_> {
         &mut self,
         kind: ast::CommentObject,
         name: &ast::ObjectName,
-    ) -> Result<Lowered, DbError> {
+    ) -> Result<BoundStatement, DbError> {
         let at = self.begin;
         let mut name = name.clone();
         let column = match kind {
@@ -154,7 +159,7 @@ impl Lowering<'_> {
             ast::CommentObject::Column if name.0.len() > 1 => name.0.pop(),
             other => return unsupported(format!("COMMENT ON {other}"), at),
         };
-        let table = self.changed_table(&name, TableLockMode::ShareUpdateExclusive)?;
+        let table = self.ddl_target(&name, TableLockMode::ShareUpdateExclusive)?;
         if let Some(column) = column.as_ref().and_then(|c| c.as_ident()).map(ident)
             && table.column(&column).is_none()
         {
@@ -164,7 +169,7 @@ impl Lowering<'_> {
             );
             return Err(DbError::postgres("42703", message));
         }
-        Ok(done(Ddl::Comment { table }, "COMMENT"))
+        Ok(bound_ddl(Ddl::Comment { table }, "COMMENT"))
     }
 
     /// A sequence with its options.
@@ -180,17 +185,17 @@ impl Lowering<'_> {
         for option in options {
             match option {
                 ast::SequenceOptions::DataType(_) => {}
-                ast::SequenceOptions::IncrementBy(e, _) => increment = whole(e, at)?,
-                ast::SequenceOptions::StartWith(e, _) => start = Some(whole(e, at)?),
+                ast::SequenceOptions::IncrementBy(e, _) => increment = integer_option(e, at)?,
+                ast::SequenceOptions::StartWith(e, _) => start = Some(integer_option(e, at)?),
                 ast::SequenceOptions::MinValue(e) => {
-                    min = e.as_ref().map(|e| whole(e, at)).transpose()?;
+                    min = e.as_ref().map(|e| integer_option(e, at)).transpose()?;
                 }
                 ast::SequenceOptions::MaxValue(e) => {
-                    max = e.as_ref().map(|e| whole(e, at)).transpose()?;
+                    max = e.as_ref().map(|e| integer_option(e, at)).transpose()?;
                 }
                 ast::SequenceOptions::Cycle(no) => cycle = !no,
                 ast::SequenceOptions::Cache(e) => {
-                    absent(whole(e, at)? != 1, "a sequence cache", at)?;
+                    reject_if(integer_option(e, at)? != 1, "a sequence cache", at)?;
                 }
                 ast::SequenceOptions::OwnedBy(None) => {}
                 ast::SequenceOptions::OwnedBy(Some(_)) => return unsupported("OWNED BY", at),
@@ -226,19 +231,19 @@ impl Lowering<'_> {
         if_exists: bool,
         names: &[ast::ObjectName],
         cascade: bool,
-    ) -> Result<Lowered, DbError> {
+    ) -> Result<BoundStatement, DbError> {
         if kind == ast::ObjectType::Schema {
             return self.drop_schemas(if_exists, names, cascade);
         }
         let mut missing: Vec<Arc<str>> = Vec::new();
-        let mut found = Dropped::default();
+        let mut found = DropTargets::default();
         for name in names {
-            let at = name_place(name, self.begin);
+            let at = name_offset(name, self.begin);
             let (schema, bare) = self.split_name(name, at)?;
             if !if_exists && let Some(schema) = &schema {
                 self.require_schema(schema)?;
             }
-            let (what, code) = match kind {
+            let (kind_name, code) = match kind {
                 ast::ObjectType::Table => ("table", "42P01"),
                 ast::ObjectType::View => ("view", "42P01"),
                 ast::ObjectType::Index => ("index", "42704"),
@@ -246,7 +251,7 @@ impl Lowering<'_> {
                 ast::ObjectType::Type => ("type", "42704"),
                 other => return unsupported(format!("DROP {other}"), self.begin),
             };
-            if self.find_dropped(kind, schema.as_deref(), &bare, &mut found)? {
+            if self.find_drop_target(kind, schema.as_deref(), &bare, &mut found)? {
                 continue;
             }
             if if_exists {
@@ -254,12 +259,12 @@ impl Lowering<'_> {
                     Some(schema) if self.require_schema(schema).is_err() => {
                         format!("schema \"{schema}\"").into()
                     }
-                    _ => format!("{what} \"{bare}\"").into(),
+                    _ => format!("{kind_name} \"{bare}\"").into(),
                 });
             } else {
                 return Err(DbError::postgres(
                     code,
-                    format!("{what} \"{bare}\" does not exist"),
+                    format!("{kind_name} \"{bare}\" does not exist"),
                 ));
             }
         }
@@ -271,10 +276,10 @@ impl Lowering<'_> {
                     missing,
                     cascade,
                 };
-                done(ddl, if is_view { "DROP VIEW" } else { "DROP TABLE" })
+                bound_ddl(ddl, if is_view { "DROP VIEW" } else { "DROP TABLE" })
             }
             ast::ObjectType::Type if !found.tables.is_empty() => {
-                absent(
+                reject_if(
                     !found.enums.is_empty() || !missing.is_empty(),
                     "DROP TYPE of different kinds",
                     self.begin,
@@ -284,9 +289,9 @@ impl Lowering<'_> {
                     missing,
                     cascade,
                 };
-                done(ddl, "DROP TYPE")
+                bound_ddl(ddl, "DROP TYPE")
             }
-            ast::ObjectType::Index => done(
+            ast::ObjectType::Index => bound_ddl(
                 Ddl::DropIndexes {
                     indexes: found.indexes,
                     missing,
@@ -294,14 +299,14 @@ impl Lowering<'_> {
                 },
                 "DROP INDEX",
             ),
-            ast::ObjectType::Sequence => done(
+            ast::ObjectType::Sequence => bound_ddl(
                 Ddl::DropSequences {
                     sequences: found.sequences,
                     missing,
                 },
                 "DROP SEQUENCE",
             ),
-            _ => done(
+            _ => bound_ddl(
                 Ddl::DropEnums {
                     enums: found.enums,
                     missing,
@@ -316,12 +321,12 @@ impl Lowering<'_> {
         if_exists: bool,
         names: &[ast::ObjectName],
         cascade: bool,
-    ) -> Result<Lowered, DbError> {
+    ) -> Result<BoundStatement, DbError> {
         let at = self.begin;
         let (mut found, mut missing) = (Vec::new(), Vec::new());
         for name in names {
             let (_, name) = self.split_name(name, at)?;
-            absent(name == qualified::PUBLIC, "DROP SCHEMA public", at)?;
+            reject_if(name == qualified::PUBLIC, "DROP SCHEMA public", at)?;
             match self.catalog.has_schema(&name) {
                 true => found.push(name.into()),
                 false if if_exists => missing.push(name.into()),
@@ -336,16 +341,16 @@ impl Lowering<'_> {
             missing,
             cascade,
         };
-        Ok(done(ddl, "DROP SCHEMA"))
+        Ok(bound_ddl(ddl, "DROP SCHEMA"))
     }
 
     /// Looks an object up that is to be dropped; false if there is none.
-    fn find_dropped(
+    fn find_drop_target(
         &self,
         kind: ast::ObjectType,
         schema: Option<&str>,
         name: &str,
-        found: &mut Dropped,
+        found: &mut DropTargets,
     ) -> Result<bool, DbError> {
         match kind {
             ast::ObjectType::Table | ast::ObjectType::View => {
@@ -357,10 +362,10 @@ impl Lowering<'_> {
                         found.tables.push(table);
                     }
                     Some(_) => {
-                        let what = if is_view { "view" } else { "table" };
+                        let kind_name = if is_view { "view" } else { "table" };
                         return Err(DbError::postgres(
                             "42809",
-                            format!("\"{name}\" is not a {what}"),
+                            format!("\"{name}\" is not a {kind_name}"),
                         ));
                     }
                     None => return Ok(false),
@@ -400,7 +405,7 @@ impl Lowering<'_> {
         Ok(true)
     }
 
-    fn truncate(&mut self, truncate: &ast::Truncate) -> Result<Lowered, DbError> {
+    fn truncate(&mut self, truncate: &ast::Truncate) -> Result<BoundStatement, DbError> {
         let ast::Truncate {
             table_names,
             partitions,
@@ -411,7 +416,7 @@ impl Lowering<'_> {
             on_cluster,
         } = truncate;
         let at = self.begin;
-        absent(
+        reject_if(
             partitions.is_some() || on_cluster.is_some() || *if_exists,
             "this form of TRUNCATE",
             at,
@@ -430,12 +435,12 @@ impl Lowering<'_> {
             restart_identity: matches!(identity, Some(ast::TruncateIdentityOption::Restart)),
             cascade: matches!(cascade, Some(ast::CascadeOption::Cascade)),
         };
-        Ok(done(ddl, "TRUNCATE TABLE"))
+        Ok(bound_ddl(ddl, "TRUNCATE TABLE"))
     }
 
     /// A stored table by name.
     pub(super) fn existing_table(&self, name: &ast::ObjectName) -> Result<Arc<Table>, DbError> {
-        let at = name_place(name, self.begin);
+        let at = name_offset(name, self.begin);
         let (schema, bare) = self.split_name(name, at)?;
         match self.catalog.relation(schema.as_deref(), &bare) {
             Some(Relation::Table(table)) if table.view.is_none() && !table.is_type => Ok(table),
@@ -447,7 +452,7 @@ impl Lowering<'_> {
                 if let Some(schema) = &schema {
                     self.require_schema(schema)?;
                 }
-                Err(no_relation(schema.as_deref(), &bare).at(at))
+                Err(undefined_relation(schema.as_deref(), &bare).at(at))
             }
         }
     }
@@ -455,7 +460,7 @@ impl Lowering<'_> {
 
 /// Objects to drop.
 #[derive(Default)]
-struct Dropped {
+struct DropTargets {
     tables: Vec<Arc<Table>>,
     indexes: Vec<(Arc<Table>, Arc<str>)>,
     sequences: Vec<Arc<Sequence>>,
@@ -475,7 +480,7 @@ fn sequence_type(options: &[ast::SequenceOptions]) -> Type {
 }
 
 /// A whole number in an option.
-fn whole(tree: &ast::Expr, at: usize) -> Result<i64, DbError> {
+fn integer_option(tree: &ast::Expr, at: usize) -> Result<i64, DbError> {
     let text = tree.to_string();
     match text.replace(' ', "").parse() {
         Ok(n) => Ok(n),

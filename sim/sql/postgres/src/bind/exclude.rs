@@ -6,12 +6,12 @@ use rowlock_model::DbError;
 use sqlparser::ast;
 
 use super::table::NewTable;
-use super::{Lowering, Typed, absent, ident, unsupported};
+use super::{Binder, Typed, ident, reject_if, unsupported};
 use crate::plan::catalog::Exclusion;
 use crate::plan::expr::Expr;
 use crate::plan::walk;
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// `EXCLUDE USING gist (key WITH operator, ..) [WHERE (..)]`.
     pub(super) fn exclusion(
         &mut self,
@@ -27,9 +27,9 @@ impl Lowering<'_> {
             characteristics,
         } = exclude;
         let at = self.begin;
-        absent(characteristics.is_some(), "deferrable EXCLUDE", at)?;
+        reject_if(characteristics.is_some(), "deferrable EXCLUDE", at)?;
         let method = index_method.as_ref().map(ident);
-        absent(
+        reject_if(
             method.as_deref().is_some_and(|m| m != "gist"),
             "EXCLUDE with another index than gist",
             at,
@@ -37,17 +37,17 @@ impl Lowering<'_> {
         let (mut keys, mut conditions) = (Vec::new(), Vec::new());
         for element in elements {
             let ast::OrderByExpr { expr, .. } = &element.column.column;
-            absent(
+            reject_if(
                 element.column.operator_class.is_some(),
                 "an operator class",
                 at,
             )?;
-            let key = self.over_row(&new.table, "index expressions", expr)?;
+            let key = self.row_expr(&new.table, "index expressions", expr)?;
             let ast::ExcludeConstraintOperator::Token(symbol) = &element.operator else {
                 return unsupported("OPERATOR in EXCLUDE", at);
             };
             let other = Typed {
-                expr: of_other(&key.expr),
+                expr: for_other_row(&key.expr),
                 ..key.clone()
             };
             let shown: Arc<str> = match &key.expr {
@@ -60,9 +60,9 @@ impl Lowering<'_> {
             conditions.push(self.operator(symbol, key, other, at)?.expr);
         }
         if let Some(tree) = where_clause {
-            let typed = self.over_row(&new.table, "index predicates", tree)?;
+            let typed = self.row_expr(&new.table, "index predicates", tree)?;
             let condition = self.condition(typed, "WHERE")?;
-            conditions.push(of_other(&condition));
+            conditions.push(for_other_row(&condition));
             conditions.push(condition);
         }
         let name = match name {
@@ -70,7 +70,7 @@ impl Lowering<'_> {
             None => {
                 let shown: Vec<&str> = keys.iter().map(|(name, ..)| &**name).collect();
                 let base = format!("{}_{}_excl", new.table.name, shown.join("_"));
-                self.free_name(new, &base)
+                self.choose_name(new, &base)
             }
         };
         new.table.exclusions.push(Exclusion {
@@ -83,7 +83,7 @@ impl Lowering<'_> {
 }
 
 /// The same over the other row.
-fn of_other(expr: &Expr) -> Expr {
+fn for_other_row(expr: &Expr) -> Expr {
     let mut expr = expr.clone();
     walk::expr(&mut expr, 0, &mut |e, depth| {
         if let Expr::Column { level, entry, .. } = e

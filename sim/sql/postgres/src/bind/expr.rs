@@ -4,25 +4,27 @@ use rowlock_model::{DbError, Value};
 use sqlparser::ast;
 use sqlparser::ast::{BinaryOperator, Expr as Tree, InTarget, Spanned, UnaryOperator};
 
-use super::{Lowering, Typed, absent, constant, end_place, error, ident, place, unsupported};
-use crate::parse::tokens::{is_known, start_of};
-use crate::plan::expr::function::{Arithmetic, End};
+use super::{
+    Binder, Typed, constant, end_offset, error, ident, reject_if, start_offset, unsupported,
+};
+use crate::parse::tokens::{has_location, start_of};
+use crate::plan::expr::function::{Arithmetic, Side};
 use crate::plan::expr::{Compare, Comparison, Expr, Function};
-use crate::plan::query::{SubPlan, Wanted};
+use crate::plan::query::{SubPlan, SubqueryKind};
 use crate::plan::types::coerce::Context;
-use crate::plan::types::{Declared, Type, bits, input};
+use crate::plan::types::{DeclaredType, Type, bits, input};
 use crate::plan::walk;
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// An expression of any type.
     pub(super) fn expr(&mut self, tree: &Tree) -> Result<Typed, DbError> {
-        let at = place(tree, self.begin);
+        let at = start_offset(tree, self.begin);
         match tree {
             Tree::Identifier(name) => match self.column(name) {
                 Ok(typed) => Ok(typed),
-                Err(error) => self.word_function(name).ok_or(error),
+                Err(error) => self.identifier_function(name).ok_or(error),
             },
-            Tree::CompoundIdentifier(parts) => self.qualified(parts),
+            Tree::CompoundIdentifier(parts) => self.qualified_column(parts),
             Tree::QualifiedWildcard(name, _) => self.starred_variable(name),
             Tree::Nested(inner) => self.expr(inner),
             Tree::Value(value) => self.literal(value),
@@ -50,7 +52,7 @@ impl Lowering<'_> {
                 negated,
                 global,
             } => {
-                absent(*global, "GLOBAL IN", at)?;
+                reject_if(*global, "GLOBAL IN", at)?;
                 self.in_target(expr, target, *negated, at)
             }
             Tree::Between {
@@ -66,7 +68,7 @@ impl Lowering<'_> {
                 pattern,
                 escape_char,
             } => {
-                absent(*any, "LIKE ANY", at)?;
+                reject_if(*any, "LIKE ANY", at)?;
                 self.like(expr, pattern, escape_char.as_deref(), (false, *negated), at)
             }
             Tree::ILike {
@@ -76,7 +78,7 @@ impl Lowering<'_> {
                 pattern,
                 escape_char,
             } => {
-                absent(*any, "ILIKE ANY", at)?;
+                reject_if(*any, "ILIKE ANY", at)?;
                 self.like(expr, pattern, escape_char.as_deref(), (true, *negated), at)
             }
             Tree::AnyOp {
@@ -96,11 +98,11 @@ impl Lowering<'_> {
                 data_type,
                 format,
             } => {
-                absent(format.is_some(), "CAST .. FORMAT", at)?;
+                reject_if(format.is_some(), "CAST .. FORMAT", at)?;
                 let plain = matches!(kind, ast::CastKind::Cast | ast::CastKind::DoubleColon);
-                absent(!plain, "TRY_CAST", at)?;
+                reject_if(!plain, "TRY_CAST", at)?;
                 let operator = match kind {
-                    ast::CastKind::DoubleColon => self.cast_place(expr, at),
+                    ast::CastKind::DoubleColon => self.cast_offset(expr, at),
                     _ => at,
                 };
                 self.cast(expr, data_type, at, operator)
@@ -128,13 +130,13 @@ impl Lowering<'_> {
                     field,
                     ast::CeilFloorKind::DateTimeField(ast::DateTimeField::NoDateTime)
                 );
-                absent(!plain, "CEIL and FLOOR TO", at)?;
+                reject_if(!plain, "CEIL and FLOOR TO", at)?;
                 let name = if matches!(tree, Tree::Ceil { .. }) {
                     "ceil"
                 } else {
                     "floor"
                 };
-                self.one_argument(name, expr, at)
+                self.unary_call(name, expr, at)
             }
             Tree::Position { expr, r#in } => {
                 let (part, whole) = (self.expr(expr)?, self.expr(r#in)?);
@@ -158,7 +160,7 @@ impl Lowering<'_> {
                 expr,
                 trim_characters,
             } => {
-                absent(trim_characters.is_some(), "TRIM with a list", at)?;
+                reject_if(trim_characters.is_some(), "TRIM with a list", at)?;
                 self.trim(*trim_where, trim_what.as_deref(), expr, at)
             }
             Tree::Case {
@@ -169,7 +171,7 @@ impl Lowering<'_> {
                 else_result,
             } => self.case(operand.as_deref(), conditions, else_result.as_deref(), at),
             Tree::Exists { subquery, negated } => {
-                let plan = self.subplan(subquery, Wanted::Exists)?;
+                let plan = self.subplan(subquery, SubqueryKind::Exists)?;
                 let exists = Expr::Exists(Box::new(plan));
                 let expr = if *negated {
                     Expr::Not(Box::new(exists))
@@ -185,22 +187,24 @@ impl Lowering<'_> {
                 Ok(Typed::new(Expr::Record(fields), Type::Record, at))
             }
             Tree::Array(array) => self.array(array, at),
-            Tree::CompoundFieldAccess { root, access_chain } => self.part(root, access_chain, at),
+            Tree::CompoundFieldAccess { root, access_chain } => {
+                self.indirection(root, access_chain, at)
+            }
             Tree::Collate { expr, collation } => {
                 let name = collation.to_string();
                 let plain = matches!(
                     name.trim_matches('"'),
                     "C" | "POSIX" | "default" | "pg_catalog.\"C\""
                 );
-                absent(!plain, "collations other than C", at)?;
+                reject_if(!plain, "collations other than C", at)?;
                 self.expr(expr)
             }
-            other => unsupported(kind_of(other), at),
+            other => unsupported(describe_node(other), at),
         }
     }
 
     fn literal(&mut self, value: &ast::ValueWithSpan) -> Result<Typed, DbError> {
-        let at = if is_known(value.span) {
+        let at = if has_location(value.span) {
             start_of(value.span)
         } else {
             self.begin
@@ -210,7 +214,7 @@ impl Lowering<'_> {
             ast::Value::Null => Ok(constant(Value::Null, Type::Unknown, at)),
             ast::Value::Boolean(b) => Ok(constant(Value::Bool(*b), Type::Bool, at)),
             ast::Value::Number(text, long) => {
-                absent(*long, "numbers with a suffix", at)?;
+                reject_if(*long, "numbers with a suffix", at)?;
                 number(text, at)
             }
             ast::Value::SingleQuotedString(s) | ast::Value::EscapedStringLiteral(s) => open(s),
@@ -253,9 +257,9 @@ impl Lowering<'_> {
         } = typed;
         let literal = self.literal(value)?;
         let at = literal.at;
-        absent(*uses_odbc_syntax, "ODBC syntax", at)?;
+        reject_if(*uses_odbc_syntax, "ODBC syntax", at)?;
         let declared = self.data_type(data_type, at)?;
-        self.explicit(literal, declared)
+        self.explicit_cast(literal, declared)
     }
 
     fn interval(&mut self, interval: &ast::Interval, at: usize) -> Result<Typed, DbError> {
@@ -266,10 +270,10 @@ impl Lowering<'_> {
             last_field,
             fractional_seconds_precision,
         } = interval;
-        let odd = leading_precision.is_some()
+        let has_range = leading_precision.is_some()
             || last_field.is_some()
             || fractional_seconds_precision.is_some();
-        absent(odd, "an interval with a range of fields", at)?;
+        reject_if(has_range, "an interval with a range of fields", at)?;
         let Tree::Value(literal) = &**value else {
             return unsupported("INTERVAL before an expression", at);
         };
@@ -280,13 +284,13 @@ impl Lowering<'_> {
                 let field = field.to_string().to_ascii_lowercase();
                 self.interval_field(&text.clone(), &field, at)
             }
-            (_, None) => self.explicit(typed, Type::Interval.into()),
+            (_, None) => self.explicit_cast(typed, Type::Interval.into()),
             _ => error("42601", "syntax error", at),
         }
     }
 
     /// A conversion that was asked for.
-    fn explicit(&mut self, typed: Typed, target: Declared) -> Result<Typed, DbError> {
+    fn explicit_cast(&mut self, typed: Typed, target: DeclaredType) -> Result<Typed, DbError> {
         let (ty, at) = (typed.ty, typed.at);
         match self.coerce(typed, target, Context::Explicit)? {
             Some(typed) => Ok(typed),
@@ -303,7 +307,7 @@ impl Lowering<'_> {
     }
 
     /// The byte of `::` after an expression.
-    fn cast_place(&self, inner: &Tree, at: usize) -> usize {
+    fn cast_offset(&self, inner: &Tree, at: usize) -> usize {
         let mut earlier = 0;
         let mut tree = inner;
         while let Tree::Cast {
@@ -315,7 +319,7 @@ impl Lowering<'_> {
             earlier += 1;
             tree = expr;
         }
-        let from = end_place(tree, at);
+        let from = end_offset(tree, at);
         let rest = self.text.get(from..).unwrap_or_default();
         let found = rest.match_indices("::").nth(earlier);
         found.map_or(at, |(i, _)| from + i)
@@ -346,16 +350,16 @@ impl Lowering<'_> {
             let mut items = Vec::with_capacity(array.elem.len());
             for item in &array.elem {
                 let typed = self.expr(item)?;
-                let target = Declared {
+                let target = DeclaredType {
                     ty: *element,
                     modifier: declared.modifier,
                 };
-                items.push(self.explicit(typed, target)?.expr);
+                items.push(self.explicit_cast(typed, target)?.expr);
             }
             return Ok(Typed::new(Expr::Array(items), declared.ty, at));
         }
         let mut typed = self.expr(inner)?;
-        self.known_param(&mut typed);
+        self.resolve_param_type(&mut typed);
         let at = typed.at;
         let from = typed.ty;
         match self.coerce(typed, declared, Context::Explicit)? {
@@ -416,30 +420,30 @@ impl Lowering<'_> {
     ) -> Result<Typed, DbError> {
         match op {
             BinaryOperator::And | BinaryOperator::Or => {
-                return self.junction(left, op, right, at);
+                return self.and_or(left, op, right, at);
             }
             _ => {}
         }
         if let BinaryOperator::Custom(symbol) = op {
-            let here = self.operator_place(&[symbol], left, right);
+            let error_at = self.operator_offset(&[symbol], left, right);
             let (left, right) = (self.expr(left)?, self.expr(right)?);
-            return self.operator(symbol, left, right, here);
+            return self.operator(symbol, left, right, error_at);
         }
         let Some(symbol) = symbol(op) else {
             return unsupported(format!("the operator {op}"), at);
         };
-        let here = self.operator_place(&spellings(symbol), left, right);
-        if let Some(compare) = super::operator::comparison_of(symbol)
+        let error_at = self.operator_offset(&spellings(symbol), left, right);
+        if let Some(compare) = super::operator::parse_comparison(symbol)
             && (is_row(left) || is_row(right))
         {
-            return self.compare_rows(left, compare, right, here);
+            return self.compare_rows(left, compare, right, error_at);
         }
         let (left, right) = (self.expr(left)?, self.expr(right)?);
-        self.operator(symbol, left, right, here)
+        self.operator(symbol, left, right, error_at)
     }
 
     /// AND and OR, flattened.
-    fn junction(
+    fn and_or(
         &mut self,
         left: &Tree,
         op: &BinaryOperator,
@@ -466,9 +470,9 @@ impl Lowering<'_> {
 
     /// The byte of an operator: the last of its `spellings` before the right operand. (The tree
     /// says neither where operators are nor, for some nodes, where the left operand ends.)
-    fn operator_place(&self, spellings: &[&str], left: &Tree, right: &Tree) -> usize {
-        let from = place(left, self.begin);
-        let to = place(right, self.text.len()).max(from);
+    fn operator_offset(&self, spellings: &[&str], left: &Tree, right: &Tree) -> usize {
+        let from = start_offset(left, self.begin);
+        let to = start_offset(right, self.text.len()).max(from);
         let between = self
             .text
             .get(from..to)
@@ -489,7 +493,7 @@ impl Lowering<'_> {
     }
 
     fn is_null(&mut self, inner: &Tree, negated: bool) -> Result<Typed, DbError> {
-        let at = place(inner, self.begin);
+        let at = start_offset(inner, self.begin);
         // A row is null if all fields are, and not null if none is.
         if let Tree::Tuple(items) = inner {
             let mut parts = Vec::with_capacity(items.len());
@@ -503,7 +507,7 @@ impl Lowering<'_> {
             return Ok(Typed::new(Expr::And(parts), Type::Bool, at));
         }
         let typed = self.expr(inner)?;
-        let typed = self.settle(typed)?;
+        let typed = self.resolve_unknown(typed)?;
         if matches!(typed.ty, Type::Record | Type::Row(_)) {
             let expr = Expr::Call {
                 function: Function::RowIsNull(negated),
@@ -564,9 +568,9 @@ impl Lowering<'_> {
         if is_row(left) || is_row(right) {
             return unsupported("IS DISTINCT FROM of rows", at);
         }
-        let here = self.operator_place(&["is"], left, right);
+        let error_at = self.operator_offset(&["is"], left, right);
         let (left, right) = (self.expr(left)?, self.expr(right)?);
-        let (by, left, right) = self.compare(Compare::Eq, left, right, here)?;
+        let (by, left, right) = self.compare(Compare::Eq, left, right, error_at)?;
         let expr = Expr::Distinct {
             distinct,
             by,
@@ -613,13 +617,13 @@ impl Lowering<'_> {
         let mut all = vec![left.clone()];
         all.extend(list.iter().cloned());
         for typed in &mut all {
-            self.known_param(typed);
+            self.resolve_param_type(typed);
         }
         let types: Vec<Type> = all.iter().map(|t| t.ty).collect();
         if let Ok(common) = crate::plan::types::coerce::common_type(&types) {
             let mut items = Vec::with_capacity(list.len());
             for item in list {
-                items.push(self.require(item, common, "IN")?);
+                items.push(self.require_type(item, common, "IN")?);
             }
             let array_at = items.first().map_or(at, |t| t.at);
             let probe = items.first().cloned().unwrap_or(left.clone());
@@ -650,10 +654,10 @@ impl Lowering<'_> {
     ) -> Result<Typed, DbError> {
         let (low_op, high_op) = if negated { ("<", ">") } else { (">=", "<=") };
         let words: &[&str] = if negated { &["not"] } else { &["between"] };
-        let here = self.operator_place(words, value, low);
+        let error_at = self.operator_offset(words, value, low);
         let (value, low, high) = (self.expr(value)?, self.expr(low)?, self.expr(high)?);
-        let first = self.operator(low_op, value.clone(), low, here)?.expr;
-        let second = self.operator(high_op, value, high, here)?.expr;
+        let first = self.operator(low_op, value.clone(), low, error_at)?.expr;
+        let second = self.operator(high_op, value, high, error_at)?.expr;
         let expr = if negated {
             Expr::Or(vec![first, second])
         } else {
@@ -681,12 +685,12 @@ impl Lowering<'_> {
         } else {
             &["like", "ilike"]
         };
-        let here = self.operator_place(words, value, pattern);
+        let error_at = self.operator_offset(words, value, pattern);
         let (value, pattern) = (self.expr(value)?, self.expr(pattern)?);
-        let mut typed = self.operator(symbol, value, pattern, here)?;
+        let mut typed = self.operator(symbol, value, pattern, error_at)?;
         if let Some(escape) = escape {
             let escape = self.expr(escape)?;
-            let escape = self.require(escape, Type::Text, "ESCAPE")?.expr;
+            let escape = self.require_type(escape, Type::Text, "ESCAPE")?.expr;
             let like = match &mut typed.expr {
                 Expr::Not(inner) => &mut **inner,
                 other => other,
@@ -707,19 +711,23 @@ impl Lowering<'_> {
         all: bool,
         at: usize,
     ) -> Result<Typed, DbError> {
-        let Some(compare) = symbol(op).and_then(super::operator::comparison_of) else {
+        let Some(compare) = symbol(op).and_then(super::operator::parse_comparison) else {
             return unsupported(format!("{op} with ANY or ALL"), at);
         };
-        if let Tree::Subquery(query) = strip(right) {
+        if let Tree::Subquery(query) = strip_parens(right) {
             return self.any_of_rows(left, compare, all, query, at);
         }
-        let here = self.operator_place(&spellings(compare.symbol()), left, right);
+        let error_at = self.operator_offset(&spellings(compare.symbol()), left, right);
         let left = self.expr(left)?;
         let mut right = self.expr(right)?;
-        self.known_param(&mut right);
-        if right.is_open() {
+        self.resolve_param_type(&mut right);
+        if right.is_untyped() {
             // An open array takes the type of arrays of the left side.
-            let element = if left.is_open() { Type::Text } else { left.ty };
+            let element = if left.is_untyped() {
+                Type::Text
+            } else {
+                left.ty
+            };
             let element = if element == Type::Varchar {
                 Type::Text
             } else {
@@ -736,11 +744,11 @@ impl Lowering<'_> {
             return error(
                 "42809",
                 "op ANY/ALL (array) requires array on right side",
-                here,
+                error_at,
             );
         };
         let probe = Typed::new(Expr::Const(Value::Null), *element, right.at);
-        let (by, left, probe) = self.compare(compare, left, probe, here)?;
+        let (by, left, probe) = self.compare(compare, left, probe, error_at)?;
         let mut array = right.expr;
         // The elements' type may have been widened to that of the left side.
         if let Expr::Cast { to, .. } = probe
@@ -758,7 +766,7 @@ impl Lowering<'_> {
                 labels: None,
             };
         } else if !matches!(probe, Expr::Const(_)) {
-            return unsupported("this comparison with array elements", here);
+            return unsupported("this comparison with array elements", error_at);
         }
         let expr = Expr::AnyOfArray {
             op: compare,
@@ -778,11 +786,11 @@ impl Lowering<'_> {
         query: &ast::Query,
         at: usize,
     ) -> Result<Typed, DbError> {
-        let here = end_place(left, at);
-        let keyword = self.text.get(here..).unwrap_or_default();
-        let here = here + keyword.len() - keyword.trim_start().len();
-        let mut plan = self.subplan(query, Wanted::Rows)?;
-        let sides: Vec<&Tree> = match strip(left) {
+        let error_at = end_offset(left, at);
+        let keyword = self.text.get(error_at..).unwrap_or_default();
+        let error_at = error_at + keyword.len() - keyword.trim_start().len();
+        let mut plan = self.subplan(query, SubqueryKind::Rows)?;
+        let sides: Vec<&Tree> = match strip_parens(left) {
             Tree::Tuple(items) => items.iter().collect(),
             one => vec![one],
         };
@@ -793,7 +801,7 @@ impl Lowering<'_> {
             } else {
                 "subquery has too few columns"
             };
-            return error("42601", message, here);
+            return error("42601", message, error_at);
         }
         let mut fields = Vec::with_capacity(sides.len());
         for (i, side) in sides.into_iter().enumerate() {
@@ -802,13 +810,13 @@ impl Lowering<'_> {
             // A stand-in for the column shows which conversion the column needs.
             let marker = Expr::Window(u32::MAX);
             let probe = Typed::new(marker.clone(), ty, typed.at);
-            let (by, left, probe) = self.compare(op, typed, probe, here)?;
+            let (by, left, probe) = self.compare(op, typed, probe, error_at)?;
             match probe {
                 e if e == marker => {}
                 Expr::Cast { to, .. } => {
-                    super::query::convert_column(&mut plan.query, i, to.into(), here, self)?;
+                    super::query::convert_column(&mut plan.query, i, to.into(), error_at, self)?;
                 }
-                _ => return unsupported("this comparison with a sub-select", here),
+                _ => return unsupported("this comparison with a sub-select", error_at),
             }
             fields.push((left, by));
         }
@@ -857,7 +865,7 @@ impl Lowering<'_> {
                 if walk::volatility(&typed.expr) == crate::plan::expr::Volatility::Volatile {
                     return unsupported("CASE of a volatile value", typed.at);
                 }
-                Some(self.settle(typed)?)
+                Some(self.resolve_unknown(typed)?)
             }
             None => None,
         };
@@ -871,8 +879,8 @@ impl Lowering<'_> {
             let test = self.expr(condition)?;
             tests.push(match &operand {
                 Some(operand) => {
-                    let here = test.at;
-                    self.operator("=", operand.clone(), test, here)?.expr
+                    let error_at = test.at;
+                    self.operator("=", operand.clone(), test, error_at)?.expr
                 }
                 None => self.condition(test, "CASE/WHEN")?,
             });
@@ -903,7 +911,7 @@ impl Lowering<'_> {
         if let Some(tree) = count {
             args.push(self.expr(tree)?);
         }
-        if args[1].is_open() || coerces_to_text(args[1].ty) {
+        if args[1].is_untyped() || coerces_to_text(args[1].ty) {
             return unsupported("substring with a pattern", at);
         }
         self.call("substring", args, at)
@@ -911,20 +919,20 @@ impl Lowering<'_> {
 
     fn trim(
         &mut self,
-        whence: Option<ast::TrimWhereField>,
+        side: Option<ast::TrimWhereField>,
         what: Option<&Tree>,
         value: &Tree,
         at: usize,
     ) -> Result<Typed, DbError> {
-        let end = match whence {
-            Some(ast::TrimWhereField::Leading) => End::Start,
-            Some(ast::TrimWhereField::Trailing) => End::End,
-            _ => End::Both,
+        let end = match side {
+            Some(ast::TrimWhereField::Leading) => Side::Start,
+            Some(ast::TrimWhereField::Trailing) => Side::End,
+            _ => Side::Both,
         };
         let name = match end {
-            End::Start => "ltrim",
-            End::End => "rtrim",
-            End::Both => "btrim",
+            Side::Start => "ltrim",
+            Side::End => "rtrim",
+            Side::Both => "btrim",
         };
         let mut args = vec![self.expr(value)?];
         if let Some(tree) = what {
@@ -935,9 +943,9 @@ impl Lowering<'_> {
 
     fn array(&mut self, array: &ast::Array, at: usize) -> Result<Typed, DbError> {
         let ast::Array { elem, named } = array;
-        absent(!named, "an array without ARRAY", at)?;
+        reject_if(!named, "an array without ARRAY", at)?;
         if let [Tree::Subquery(query)] = elem.as_slice() {
-            let plan = self.subplan(query, Wanted::Rows)?;
+            let plan = self.subplan(query, SubqueryKind::Rows)?;
             return self.array_subquery(plan, at);
         }
         if elem.is_empty() {
@@ -970,7 +978,7 @@ impl Lowering<'_> {
     }
 
     /// A part of a value: fields of rows, elements and slices of arrays.
-    fn part(
+    fn indirection(
         &mut self,
         root: &Tree,
         chain: &[ast::AccessExpr],
@@ -978,14 +986,15 @@ impl Lowering<'_> {
     ) -> Result<Typed, DbError> {
         // `(t).column` of an item of `FROM` is `t.column`.
         if let (Tree::Identifier(name), [ast::AccessExpr::Dot(Tree::Identifier(field))]) =
-            (strip(root), chain)
-            && self.is_row_of_item(&ident(name))
+            (strip_parens(root), chain)
+            && self.is_whole_row_ref(&ident(name))
         {
-            return self.qualified(&[name.clone(), field.clone()]);
+            return self.qualified_column(&[name.clone(), field.clone()]);
         }
         let mut whole = self.expr(root)?;
         // The arguments of a trigger are counted from 0, unlike the elements of all other arrays.
-        let from_zero = matches!(strip(root), Tree::Identifier(name) if ident(name) == "tg_argv");
+        let from_zero =
+            matches!(strip_parens(root), Tree::Identifier(name) if ident(name) == "tg_argv");
         for access in chain {
             whole = match access {
                 ast::AccessExpr::Dot(Tree::Identifier(name)) => {
@@ -1032,7 +1041,8 @@ impl Lowering<'_> {
                         None => Expr::Const(Value::Int(open.into())),
                         Some(bound) => {
                             let bound = self.expr(bound)?;
-                            self.require(bound, Type::Int4, "array subscript")?.expr
+                            self.require_type(bound, Type::Int4, "array subscript")?
+                                .expr
                         }
                     });
                 }
@@ -1042,7 +1052,7 @@ impl Lowering<'_> {
             ast::Subscript::Slice { .. } => return unsupported("a stride in a subscript", at),
         };
         let index = self.expr(index)?;
-        let index = self.require(index, Type::Int4, "array subscript")?;
+        let index = self.require_type(index, Type::Int4, "array subscript")?;
         let index = match from_zero {
             false => index.expr,
             true => Expr::Call {
@@ -1061,21 +1071,21 @@ impl Lowering<'_> {
     pub(super) fn subplan(
         &mut self,
         query: &ast::Query,
-        wanted: Wanted,
+        wanted: SubqueryKind,
     ) -> Result<SubPlan, DbError> {
         let id = self.next_subplan();
         let query = self.query(query, &[])?;
-        let once = walk::outermost(&query) == 0;
+        let once = walk::max_outer_level(&query) == 0;
         Ok(SubPlan {
             id,
             query,
-            wanted,
-            once,
+            kind: wanted,
+            uncorrelated: once,
         })
     }
 
     fn scalar_subquery(&mut self, query: &ast::Query, at: usize) -> Result<Typed, DbError> {
-        let plan = self.subplan(query, Wanted::Scalar)?;
+        let plan = self.subplan(query, SubqueryKind::Scalar)?;
         let [column] = plan.query.columns.as_slice() else {
             return error("42601", "subquery must return only one column", at);
         };
@@ -1089,9 +1099,9 @@ fn coerces_to_text(ty: Type) -> bool {
 }
 
 /// Without parentheses around it.
-fn strip(tree: &Tree) -> &Tree {
+fn strip_parens(tree: &Tree) -> &Tree {
     match tree {
-        Tree::Nested(inner) => strip(inner),
+        Tree::Nested(inner) => strip_parens(inner),
         other => other,
     }
 }
@@ -1187,7 +1197,7 @@ fn spellings(symbol: &str) -> Vec<&str> {
 }
 
 /// What a node is called in a refusal.
-fn kind_of(tree: &Tree) -> String {
+fn describe_node(tree: &Tree) -> String {
     let text = format!("{tree:?}");
     let name = text.split([' ', '(', '{']).next().unwrap_or("this");
     let _ = tree.span();

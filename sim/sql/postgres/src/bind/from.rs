@@ -6,12 +6,12 @@ use rowlock_model::DbError;
 use sqlparser::ast;
 use sqlparser::ast::{JoinConstraint, JoinOperator, TableFactor};
 
-use super::names::{NamedColumn, Namespace, Place, entry};
-use super::operator::choose;
-use super::query::renamed;
+use super::names::{ExprContext, NamedColumn, Namespace, entry};
+use super::operator::resolve_overload;
+use super::query::apply_column_aliases;
 use super::select::conjuncts;
 use super::series::returns_set;
-use super::{CteSource, Lowering, Typed, absent, error, ident, place, unsupported};
+use super::{Binder, CteSource, Typed, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::control::TableLockMode;
 use crate::parse::tokens::start_of;
 use crate::plan::catalog::{Relation, Table};
@@ -19,13 +19,13 @@ use crate::plan::expr::{Compare, Expr, SetFunction};
 use crate::plan::query::{Conjunct, From, Join, OutputColumn, RangeEntry, RangeKind};
 use crate::plan::types::coerce::{Context, common_type};
 use crate::plan::types::composite::RowType;
-use crate::plan::types::{Declared, Type};
+use crate::plan::types::{DeclaredType, Type};
 
 /// A table reference: its part of the join tree, and what it lets one name.
-pub(super) type Item = (From, Namespace);
+pub(super) type FromItem = (From, Namespace);
 
 /// Whether a function makes rows of JSON objects: of an array of them, or of one.
-fn json_records(name: &str) -> Option<bool> {
+fn json_record_function(name: &str) -> Option<bool> {
     match name.strip_prefix("jsonb").or(name.strip_prefix("json"))? {
         "_to_recordset" | "_populate_recordset" => Some(true),
         "_to_record" | "_populate_record" => Some(false),
@@ -36,7 +36,7 @@ fn json_records(name: &str) -> Option<bool> {
 /// What an alias clause says.
 fn read_alias(alias: Option<&ast::TableAlias>) -> Result<Option<&ast::TableAlias>, DbError> {
     if let Some(alias) = alias {
-        absent(
+        reject_if(
             alias.at.is_some(),
             "AT in an alias",
             start_of(alias.name.span),
@@ -50,8 +50,8 @@ const SYSTEM_CATALOGS: &str = include_str!("system_catalogs.txt");
 
 /// The error for a relation that is not there. One of the server's own catalogue is not missing but not
 /// modelled.
-pub(super) fn no_relation(schema: Option<&str>, name: &str) -> DbError {
-    let full = shown(schema, name);
+pub(super) fn undefined_relation(schema: Option<&str>, name: &str) -> DbError {
+    let full = display_name(schema, name);
     // What is not qualified is looked for in `pg_catalog` too.
     let schema = schema.unwrap_or("pg_catalog");
     let is_system = SYSTEM_CATALOGS
@@ -63,13 +63,13 @@ pub(super) fn no_relation(schema: Option<&str>, name: &str) -> DbError {
     }
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// The `FROM` list of the innermost level. Afterwards its names are those of all items.
     pub(super) fn from(&mut self, list: &[ast::TableWithJoins]) -> Result<Option<From>, DbError> {
         let mut whole: Option<From> = None;
         for item in list {
             // Items to the left can be named by LATERAL ones only, which look into `names`.
-            let (from, names) = self.joined(item)?;
+            let (from, names) = self.table_with_joins(item)?;
             let before = std::mem::take(&mut self.level().names);
             self.level().names = before.join(names);
             whole = Some(match whole {
@@ -85,24 +85,24 @@ impl Lowering<'_> {
         Ok(whole)
     }
 
-    fn joined(&mut self, item: &ast::TableWithJoins) -> Result<Item, DbError> {
+    fn table_with_joins(&mut self, item: &ast::TableWithJoins) -> Result<FromItem, DbError> {
         let ast::TableWithJoins { relation, joins } = item;
-        let (mut from, mut names) = self.factor(relation)?;
+        let (mut from, mut names) = self.table_factor(relation)?;
         for join in joins {
             let ast::Join {
                 relation,
                 global,
                 join_operator,
             } = join;
-            absent(*global, "GLOBAL JOIN", self.begin)?;
+            reject_if(*global, "GLOBAL JOIN", self.begin)?;
             // A LATERAL right side sees the left side.
             let outside = self.level().names.clone();
             self.level().names = outside.clone().join(names.clone());
-            let right = self.factor(relation);
+            let right = self.table_factor(relation);
             self.level().names = outside;
             let (right, right_names) = right?;
             let (kind, constraint) = join_kind(join_operator, self.begin)?;
-            let (on, joined_names) = self.constraint(kind, constraint, names, right_names)?;
+            let (on, joined_names) = self.join_constraint(kind, constraint, names, right_names)?;
             names = joined_names;
             from = From::Join {
                 kind: if kind == Join::Inner && on.is_empty() {
@@ -119,7 +119,7 @@ impl Lowering<'_> {
     }
 
     /// `ON`, `USING`, `NATURAL`.
-    fn constraint(
+    fn join_constraint(
         &mut self,
         kind: Join,
         constraint: Option<&JoinConstraint>,
@@ -131,7 +131,9 @@ impl Lowering<'_> {
             Some(JoinConstraint::On(tree)) => {
                 let names = left.join(right);
                 let outside = std::mem::replace(&mut self.level().names, names.clone());
-                let typed = self.at_place(Place::Clause("JOIN conditions"), |this| this.expr(tree));
+                let typed = self.in_context(ExprContext::Clause("JOIN conditions"), |this| {
+                    this.expr(tree)
+                });
                 self.level().names = outside;
                 let expr = self.condition(typed?, "JOIN/ON")?;
                 Ok((conjuncts(expr), names))
@@ -222,7 +224,7 @@ impl Lowering<'_> {
         Ok((on, names))
     }
 
-    fn factor(&mut self, factor: &TableFactor) -> Result<Item, DbError> {
+    fn table_factor(&mut self, factor: &TableFactor) -> Result<FromItem, DbError> {
         match factor {
             TableFactor::Table {
                 name,
@@ -237,21 +239,21 @@ impl Lowering<'_> {
                 index_directives,
                 inheritance,
             } => {
-                let at = name_place(name, self.begin);
-                absent(!with_hints.is_empty(), "table hints", at)?;
-                absent(version.is_some(), "a table version", at)?;
-                absent(!partitions.is_empty(), "PARTITION", at)?;
-                absent(json_path.is_some(), "a path into JSON", at)?;
-                absent(sample.is_some(), "TABLESAMPLE", at)?;
-                absent(!index_directives.is_empty(), "index hints", at)?;
+                let at = name_offset(name, self.begin);
+                reject_if(!with_hints.is_empty(), "table hints", at)?;
+                reject_if(version.is_some(), "a table version", at)?;
+                reject_if(!partitions.is_empty(), "PARTITION", at)?;
+                reject_if(json_path.is_some(), "a path into JSON", at)?;
+                reject_if(sample.is_some(), "TABLESAMPLE", at)?;
+                reject_if(!index_directives.is_empty(), "index hints", at)?;
                 let alias = read_alias(alias.as_ref())?;
                 match args {
                     Some(ast::TableFunctionArgs { args, settings }) => {
-                        absent(settings.is_some(), "SETTINGS", at)?;
+                        reject_if(settings.is_some(), "SETTINGS", at)?;
                         self.function_item(name, args, *with_ordinality, alias, at)
                     }
                     None => {
-                        absent(*with_ordinality, "WITH ORDINALITY on a table", at)?;
+                        reject_if(*with_ordinality, "WITH ORDINALITY on a table", at)?;
                         let only = matches!(inheritance, Some(ast::TableInheritance::Only { .. }));
                         let item = self.relation(name, alias, at)?;
                         if only && let Some(entry) = self.level().range.last_mut() {
@@ -267,7 +269,7 @@ impl Lowering<'_> {
                 alias,
                 sample,
             } => {
-                absent(sample.is_some(), "TABLESAMPLE", self.begin)?;
+                reject_if(sample.is_some(), "TABLESAMPLE", self.begin)?;
                 self.derived(*lateral, subquery, read_alias(alias.as_ref())?)
             }
             TableFactor::Function {
@@ -277,7 +279,7 @@ impl Lowering<'_> {
                 with_ordinality,
                 alias,
             } => {
-                let at = name_place(name, self.begin);
+                let at = name_offset(name, self.begin);
                 self.function_item(
                     name,
                     args,
@@ -294,18 +296,18 @@ impl Lowering<'_> {
                 with_ordinality,
             } => {
                 let alias = read_alias(alias.as_ref())?;
-                absent(
+                reject_if(
                     *with_offset || with_offset_alias.is_some(),
                     "WITH OFFSET",
                     self.begin,
                 )?;
                 let at = array_exprs
                     .first()
-                    .map_or(self.begin, |a| place(a, self.begin));
+                    .map_or(self.begin, |a| start_offset(a, self.begin));
                 let mut arrays = Vec::with_capacity(array_exprs.len());
                 for array in array_exprs {
-                    let place = Place::Clause("functions in FROM");
-                    arrays.push(self.at_place(place, |this| this.expr(array))?);
+                    let place = ExprContext::Clause("functions in FROM");
+                    arrays.push(self.in_context(place, |this| this.expr(array))?);
                 }
                 self.unnest(arrays, *with_ordinality, alias, at)
             }
@@ -313,8 +315,8 @@ impl Lowering<'_> {
                 table_with_joins,
                 alias,
             } => {
-                absent(alias.is_some(), "an alias for a join", self.begin)?;
-                self.joined(table_with_joins)
+                reject_if(alias.is_some(), "an alias for a join", self.begin)?;
+                self.table_with_joins(table_with_joins)
             }
             _ => unsupported("this table expression", self.begin),
         }
@@ -326,7 +328,7 @@ impl Lowering<'_> {
         name: &ast::ObjectName,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
+    ) -> Result<FromItem, DbError> {
         let (schema, bare) = self.split_name(name, at)?;
         if schema.is_none()
             && let Some(item) = self.cte_item(&bare, alias, at)?
@@ -334,7 +336,7 @@ impl Lowering<'_> {
             return Ok(item);
         }
         if schema.is_none()
-            && let Some((rows, columns)) = self.changed_rows(&bare)
+            && let Some((rows, columns)) = self.transition_table(&bare)
         {
             let columns = columns.iter().map(|(name, ty)| (&**name, *ty)).collect();
             return self.rows_item(
@@ -348,7 +350,7 @@ impl Lowering<'_> {
             );
         }
         let Some(relation) = self.catalog.relation(schema.as_deref(), &bare) else {
-            return Err(no_relation(schema.as_deref(), &bare).at(at));
+            return Err(undefined_relation(schema.as_deref(), &bare).at(at));
         };
         let shown = alias.map_or(bare.clone(), |a| ident(&a.name));
         match relation {
@@ -402,7 +404,7 @@ impl Lowering<'_> {
         shown: &str,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
+    ) -> Result<FromItem, DbError> {
         let columns: Vec<OutputColumn> = table
             .columns
             .iter()
@@ -414,18 +416,18 @@ impl Lowering<'_> {
         let declared = table.columns.iter().map(|c| c.declared).collect();
         let columns = match alias {
             Some(alias) if !alias.columns.is_empty() => {
-                absent(
+                reject_if(
                     table.columns.iter().any(|c| c.dropped),
                     "column aliases here",
                     at,
                 )?;
-                renamed(&columns, alias, at)?
+                apply_column_aliases(&columns, alias, at)?
             }
             _ => columns,
         };
         self.check_alias(shown, at)?;
         let entry = entry(shown, RangeKind::Table(table.clone()), columns, at);
-        Ok(self.add(entry, declared))
+        Ok(self.add_entry(entry, declared))
     }
 
     /// Anything else as an entry of the range table.
@@ -436,17 +438,17 @@ impl Lowering<'_> {
         columns: Vec<OutputColumn>,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
+    ) -> Result<FromItem, DbError> {
         let columns = match alias {
-            Some(alias) => renamed(&columns, alias, at)?,
+            Some(alias) => apply_column_aliases(&columns, alias, at)?,
             None => columns,
         };
         self.check_alias(shown, at)?;
-        let declared = columns.iter().map(|c| Declared::from(c.ty)).collect();
-        Ok(self.add(entry(shown, kind, columns, at), declared))
+        let declared = columns.iter().map(|c| DeclaredType::from(c.ty)).collect();
+        Ok(self.add_entry(entry(shown, kind, columns, at), declared))
     }
 
-    fn add(&mut self, entry: RangeEntry, declared: Vec<Declared>) -> Item {
+    fn add_entry(&mut self, entry: RangeEntry, declared: Vec<DeclaredType>) -> FromItem {
         let level = self.level();
         let index = level.range.len();
         let names = level.add(entry, declared);
@@ -472,13 +474,13 @@ impl Lowering<'_> {
         name: &str,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Option<Item>, DbError> {
+    ) -> Result<Option<FromItem>, DbError> {
         let Some(found) = self.ctes.iter().rev().find(|c| *c.name == *name).cloned() else {
             return Ok(None);
         };
         let shown = alias.map_or(name.to_owned(), |a| ident(&a.name));
         let kind = match found.source {
-            CteSource::Once(id) => {
+            CteSource::Materialized(id) => {
                 if found.columns.is_empty() {
                     return error(
                         "0A000",
@@ -499,7 +501,7 @@ impl Lowering<'_> {
                     .iter_mut()
                     .map(|l| std::mem::take(&mut l.names))
                     .collect();
-                let lowered = self.query(&query, &[]);
+                let bound = self.query(&query, &[]);
                 for (level, names) in self.levels[levels.saturating_sub(1)..]
                     .iter_mut()
                     .zip(hidden)
@@ -507,10 +509,10 @@ impl Lowering<'_> {
                     level.names = names;
                 }
                 self.ctes.extend(later);
-                let lowered = lowered?;
+                let bound = bound?;
                 let index = self.level().range.len();
                 self.level().inlined.push(index);
-                RangeKind::Subquery(Box::new(lowered))
+                RangeKind::Subquery(Box::new(bound))
             }
         };
         self.item(&shown, kind, found.columns, alias, at).map(Some)
@@ -521,8 +523,8 @@ impl Lowering<'_> {
         lateral: bool,
         subquery: &ast::Query,
         alias: Option<&ast::TableAlias>,
-    ) -> Result<Item, DbError> {
-        let at = self.parenthesis_before(place(subquery, self.begin));
+    ) -> Result<FromItem, DbError> {
+        let at = self.parenthesis_before(start_offset(subquery, self.begin));
         let Some(alias) = alias else {
             let kind = match &*subquery.body {
                 ast::SetExpr::Values(_) => "VALUES",
@@ -562,7 +564,7 @@ impl Lowering<'_> {
         ordinality: bool,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
+    ) -> Result<FromItem, DbError> {
         let (schema, function) = self.split_name(name, at)?;
         let schema = self.function_schema(schema, at)?;
         let schema = schema.as_deref();
@@ -585,7 +587,7 @@ impl Lowering<'_> {
             };
             named.push((name, tree));
         }
-        let mut lowered = self.at_place(Place::Clause("functions in FROM"), |this| {
+        let mut bound = self.in_context(ExprContext::Clause("functions in FROM"), |this| {
             if named.iter().any(|(name, _)| name.is_some()) {
                 return this.named_arguments(schema, &function, &named, at);
             }
@@ -597,26 +599,26 @@ impl Lowering<'_> {
             ""
         };
         match known {
-            "generate_series" => self.series(lowered, ordinality, alias, at),
-            "pgrowlocks" if self.catalog.extension("pgrowlocks") && lowered.len() == 1 => {
-                self.locked_rows(lowered.remove(0), ordinality, alias, at)
+            "generate_series" => self.series(bound, ordinality, alias, at),
+            "pgrowlocks" if self.catalog.extension("pgrowlocks") && bound.len() == 1 => {
+                self.pgrowlocks_item(bound.remove(0), ordinality, alias, at)
             }
-            "unnest" => self.unnest(lowered, ordinality, alias, at),
-            name if let Some(set) = json_records(name) => {
-                self.json_records(name, set, lowered, ordinality, alias, at)
+            "unnest" => self.unnest(bound, ordinality, alias, at),
+            name if let Some(set) = json_record_function(name) => {
+                self.json_records(name, set, bound, ordinality, alias, at)
             }
-            name if name.starts_with("json") && returns_set(name) && lowered.len() == 1 => {
-                self.json_rows(name, lowered.remove(0), ordinality, alias, at)
+            name if name.starts_with("json") && returns_set(name) && bound.len() == 1 => {
+                self.json_rows(name, bound.remove(0), ordinality, alias, at)
             }
             _ => {
-                let types: Vec<Type> = lowered.iter().map(|a| a.ty).collect();
+                let types: Vec<Type> = bound.iter().map(|a| a.ty).collect();
                 let user = self.user_candidates(schema, &function, &types);
-                if let Ok(chosen) = choose(&user, &types)
+                if let Ok(chosen) = resolve_overload(&user, &types)
                     && matches!(chosen.result, Type::Row(_))
                 {
-                    return self.routine_item(&chosen, lowered, ordinality, alias, at);
+                    return self.routine_item(&chosen, bound, ordinality, alias, at);
                 }
-                let typed = self.call_in(schema, &function, lowered, at)?;
+                let typed = self.call_in(schema, &function, bound, at)?;
                 let args = vec![typed.expr];
                 self.set_item(
                     &function,
@@ -637,9 +639,9 @@ impl Lowering<'_> {
         ordinality: bool,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
+    ) -> Result<FromItem, DbError> {
         for arg in &mut args {
-            self.known_param(arg);
+            self.resolve_param_type(arg);
         }
         if !(2..=3).contains(&args.len()) {
             let shown: Vec<String> = args.iter().map(|a| self.type_name(a.ty)).collect();
@@ -672,7 +674,7 @@ impl Lowering<'_> {
         let mut exprs = Vec::with_capacity(3);
         for (i, arg) in args.into_iter().enumerate() {
             let target = if times && i == 2 { Type::Interval } else { ty };
-            exprs.push(self.require(arg, target, "generate_series")?.expr);
+            exprs.push(self.require_type(arg, target, "generate_series")?.expr);
         }
         self.set_item(
             "generate_series",
@@ -686,15 +688,15 @@ impl Lowering<'_> {
     }
 
     /// `pgrowlocks('table')`.
-    fn locked_rows(
+    fn pgrowlocks_item(
         &mut self,
         table: Typed,
         ordinality: bool,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
-        absent(ordinality, "WITH ORDINALITY of pgrowlocks", at)?;
-        let table = self.require(table, Type::Text, "pgrowlocks")?.expr;
+    ) -> Result<FromItem, DbError> {
+        reject_if(ordinality, "WITH ORDINALITY of pgrowlocks", at)?;
+        let table = self.require_type(table, Type::Text, "pgrowlocks")?.expr;
         let columns = [
             ("locked_row", Type::Tid),
             ("locker", Type::Xid),
@@ -726,11 +728,11 @@ impl Lowering<'_> {
         ordinality: bool,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
+    ) -> Result<FromItem, DbError> {
         let mut args = Vec::with_capacity(arrays.len());
         let mut elements = Vec::with_capacity(arrays.len());
         for mut array in arrays {
-            self.known_param(&mut array);
+            self.resolve_param_type(&mut array);
             let Type::Array(element) = array.ty else {
                 return error(
                     "42883",
@@ -763,7 +765,7 @@ impl Lowering<'_> {
         ordinality: bool,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
+    ) -> Result<FromItem, DbError> {
         let json = if name.starts_with("jsonb") {
             Type::Jsonb
         } else {
@@ -772,7 +774,7 @@ impl Lowering<'_> {
         let Some(value) = args.pop() else {
             return unsupported(format!("this call of {name}"), at);
         };
-        let value = self.require(value, json, name)?;
+        let value = self.require_type(value, json, name)?;
         let row = match (args.first().map(|row| (&row.expr, row.ty)), alias) {
             (Some((expr, Type::Row(row))), _) => {
                 let mut inner = expr;
@@ -780,7 +782,7 @@ impl Lowering<'_> {
                     inner = expr;
                 }
                 let is_null = *inner == Expr::Const(rowlock_model::Value::Null);
-                absent(!is_null, "a row with values for what is missing", at)?;
+                reject_if(!is_null, "a row with values for what is missing", at)?;
                 row
             }
             (None, Some(alias)) => {
@@ -792,7 +794,7 @@ impl Lowering<'_> {
                     fields.push((ident(&column.name), self.data_type(ty, at)?.ty));
                 }
                 let fields = fields.iter().map(|(name, ty)| (name.as_str(), *ty));
-                RowType::of("record", fields)
+                RowType::new("record", fields)
             }
             _ => return unsupported(format!("this call of {name}"), at),
         };
@@ -825,7 +827,7 @@ impl Lowering<'_> {
         ordinality: bool,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
+    ) -> Result<FromItem, DbError> {
         let binary = name.starts_with("jsonb");
         let text = name.ends_with("_text");
         let ty = if binary { Type::Jsonb } else { Type::Json };
@@ -837,13 +839,13 @@ impl Lowering<'_> {
             let function = SetFunction::JsonEach { text, binary };
             (function, vec![("key", Type::Text), ("value", part)])
         } else if name.ends_with("_object_keys") {
-            let args = vec![self.require(value, ty, name)?.expr];
+            let args = vec![self.require_type(value, ty, name)?.expr];
             let function = SetFunction::JsonKeys { binary };
             return self.set_item(name, function, args, Type::Text, ordinality, alias, at);
         } else {
             return unsupported(format!("the function {name}"), at);
         };
-        let args = vec![self.require(value, ty, name)?.expr];
+        let args = vec![self.require_type(value, ty, name)?.expr];
         self.rows_item(name, function, args, columns, ordinality, alias, at)
     }
 
@@ -860,7 +862,7 @@ impl Lowering<'_> {
         ordinality: bool,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
+    ) -> Result<FromItem, DbError> {
         let ordinal = ordinality.then_some(("ordinality", Type::Int8));
         let columns = columns
             .into_iter()
@@ -896,7 +898,7 @@ impl Lowering<'_> {
         ordinality: bool,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
+    ) -> Result<FromItem, DbError> {
         let shown = alias.map_or(name.to_owned(), |a| ident(&a.name));
         let mut columns = vec![OutputColumn {
             // A function that gives one value names its column like its table.
@@ -946,8 +948,8 @@ impl Lowering<'_> {
 
     /// 3F000 for a schema that there is not.
     pub(super) fn require_schema(&self, name: &str) -> Result<(), DbError> {
-        let of_server = matches!(name, "pg_catalog" | "information_schema");
-        match of_server || self.catalog.has_schema(name) {
+        let is_system_schema = matches!(name, "pg_catalog" | "information_schema");
+        match is_system_schema || self.catalog.has_schema(name) {
             true => Ok(()),
             false => {
                 let message = format!("schema \"{name}\" does not exist");
@@ -993,7 +995,7 @@ impl Lowering<'_> {
 }
 
 /// A name with its schema, as messages show it.
-pub(super) fn shown(schema: Option<&str>, name: &str) -> String {
+pub(super) fn display_name(schema: Option<&str>, name: &str) -> String {
     match schema {
         Some(schema) => format!("{schema}.{name}"),
         None => name.to_owned(),
@@ -1001,7 +1003,7 @@ pub(super) fn shown(schema: Option<&str>, name: &str) -> String {
 }
 
 /// Where a name begins.
-pub(super) fn name_place(name: &ast::ObjectName, fallback: usize) -> usize {
+pub(super) fn name_offset(name: &ast::ObjectName, fallback: usize) -> usize {
     name.0
         .first()
         .and_then(|p| p.as_ident())

@@ -1,7 +1,7 @@
 //! The functions that are modelled, by name and argument types.
 
-use super::operator::{Build, Candidate, candidate};
-use crate::plan::expr::function::{Arithmetic, End, Rounding};
+use super::operator::{Candidate, Implementation, candidate};
+use crate::plan::expr::function::{Arithmetic, Rounding, Side};
 use crate::plan::expr::{Function, HostFunction};
 use crate::plan::types::{Type, range};
 
@@ -11,35 +11,35 @@ use Type::{
 };
 
 /// `text[]`.
-const TEXTS: Type = Type::Array(&Type::Text);
+const TEXT_ARRAY: Type = Type::Array(&Type::Text);
 
 /// The candidates for a function name; empty if the name is not known.
 pub(super) fn candidates(name: &str) -> Vec<Candidate> {
-    let mut list = text(name);
-    list.extend(ranges(name));
+    let mut list = text_functions(name);
+    list.extend(range_functions(name));
     if !list.is_empty() {
         return list;
     }
-    let list = numbers(name);
+    let list = numeric_functions(name);
     if !list.is_empty() {
         return list;
     }
-    let list = times(name);
+    let list = datetime_functions(name);
     if !list.is_empty() {
         return list;
     }
-    stateful(name)
+    stateful_functions(name)
 }
 
 fn pure(args: &[Type], result: Type, function: Function) -> Candidate {
-    candidate(args, result, Build::Pure(function))
+    candidate(args, result, Implementation::Pure(function))
 }
 
 fn host(args: &[Type], result: Type, function: HostFunction) -> Candidate {
-    candidate(args, result, Build::Host(function))
+    candidate(args, result, Implementation::Host(function))
 }
 
-fn text(name: &str) -> Vec<Candidate> {
+fn text_functions(name: &str) -> Vec<Candidate> {
     use Function as F;
     match name {
         "lower" => vec![pure(&[Text], Text, F::Lower)],
@@ -61,7 +61,11 @@ fn text(name: &str) -> Vec<Candidate> {
         "left" => vec![pure(&[Text, Int4], Text, F::LeftPart)],
         "right" => vec![pure(&[Text, Int4], Text, F::RightPart)],
         "lpad" | "rpad" => {
-            let end = if name == "lpad" { End::Start } else { End::End };
+            let end = if name == "lpad" {
+                Side::Start
+            } else {
+                Side::End
+            };
             vec![
                 pure(&[Text, Int4], Text, F::Pad(end)),
                 pure(&[Text, Int4, Text], Text, F::Pad(end)),
@@ -69,9 +73,9 @@ fn text(name: &str) -> Vec<Candidate> {
         }
         "btrim" | "ltrim" | "rtrim" => {
             let end = match name {
-                "btrim" => End::Both,
-                "ltrim" => End::Start,
-                _ => End::End,
+                "btrim" => Side::Both,
+                "ltrim" => Side::Start,
+                _ => Side::End,
             };
             vec![
                 pure(&[Text], Text, F::Trim(end)),
@@ -93,14 +97,14 @@ fn text(name: &str) -> Vec<Candidate> {
             vec![pure(&[Bytea], Bytea, F::Sha(bits))]
         }
         "regexp_replace" => vec![
-            pure(&[Text, Text, Text], Text, F::ReplaceMatches),
-            pure(&[Text, Text, Text, Text], Text, F::ReplaceMatches),
+            pure(&[Text, Text, Text], Text, F::RegexpReplace),
+            pure(&[Text, Text, Text, Text], Text, F::RegexpReplace),
         ],
         "md5" => vec![
             pure(&[Text], Text, F::Md5),
             pure(&[Bytea], Text, F::Md5Bytes),
         ],
-        "to_hex" => vec![pure(&[Int4], Text, F::HexOf), pure(&[Int8], Text, F::HexOf)],
+        "to_hex" => vec![pure(&[Int4], Text, F::ToHex), pure(&[Int8], Text, F::ToHex)],
         "quote_literal" => vec![pure(&[Text], Text, F::QuoteLiteral)],
         "quote_ident" => vec![pure(&[Text], Text, F::QuoteIdent)],
         "hashtext" => vec![pure(&[Text], Int4, F::HashText)],
@@ -111,8 +115,8 @@ fn text(name: &str) -> Vec<Candidate> {
         "jsonb_typeof" => vec![pure(&[Jsonb], Text, F::JsonTypeOf)],
         "json_typeof" => vec![pure(&[Json], Text, F::JsonTypeOf)],
         "jsonb_set" => vec![
-            pure(&[Jsonb, TEXTS, Jsonb], Jsonb, F::JsonbSet),
-            pure(&[Jsonb, TEXTS, Jsonb, Bool], Jsonb, F::JsonbSet),
+            pure(&[Jsonb, TEXT_ARRAY, Jsonb], Jsonb, F::JsonbSet),
+            pure(&[Jsonb, TEXT_ARRAY, Jsonb, Bool], Jsonb, F::JsonbSet),
         ],
         "jsonb_strip_nulls" => vec![pure(&[Jsonb], Jsonb, F::JsonStripNulls(Jsonb))],
         "json_strip_nulls" => vec![pure(&[Json], Json, F::JsonStripNulls(Json))],
@@ -128,7 +132,7 @@ fn text(name: &str) -> Vec<Candidate> {
 }
 
 /// The functions of ranges.
-fn ranges(name: &str) -> Vec<Candidate> {
+fn range_functions(name: &str) -> Vec<Candidate> {
     use Function as F;
     let each = range::ELEMENTS.iter().map(|(of, element)| (*of, *element));
     let over =
@@ -143,7 +147,7 @@ fn ranges(name: &str) -> Vec<Candidate> {
             let Some((_, element)) = each.clone().find(|(of, _)| *of == name) else {
                 return Vec::new();
             };
-            let (range, function) = (Type::Range(element), F::RangeOf(*element));
+            let (range, function) = (Type::Range(element), F::MakeRange(*element));
             vec![
                 pure(&[*element, *element], range, function),
                 pure(&[*element, *element, Text], range, function),
@@ -152,12 +156,12 @@ fn ranges(name: &str) -> Vec<Candidate> {
     }
 }
 
-fn numbers(name: &str) -> Vec<Candidate> {
+fn numeric_functions(name: &str) -> Vec<Candidate> {
     use Function as F;
-    let both = |how: Rounding| {
+    let both = |mode: Rounding| {
         vec![
-            pure(&[Float8], Float8, F::Round(how, Float8)),
-            pure(&[Numeric], Numeric, F::Round(how, Numeric)),
+            pure(&[Float8], Float8, F::Round(mode, Float8)),
+            pure(&[Numeric], Numeric, F::Round(mode, Numeric)),
         ]
     };
     match name {
@@ -173,7 +177,7 @@ fn numbers(name: &str) -> Vec<Candidate> {
             .iter()
             .map(|t| pure(&[*t, *t], *t, F::Arithmetic(Arithmetic::Modulo, *t)))
             .collect(),
-        "div" => vec![pure(&[Numeric, Numeric], Numeric, F::WholeQuotient)],
+        "div" => vec![pure(&[Numeric, Numeric], Numeric, F::Div)],
         "ceil" | "ceiling" => both(Rounding::Up),
         "floor" => both(Rounding::Down),
         "round" => {
@@ -192,7 +196,7 @@ fn numbers(name: &str) -> Vec<Candidate> {
         }
         "power" | "pow" => vec![
             pure(&[Float8, Float8], Float8, F::Power),
-            candidate(&[Numeric, Numeric], Numeric, Build::Refused),
+            candidate(&[Numeric, Numeric], Numeric, Implementation::Unsupported),
         ],
         "sqrt" | "exp" | "ln" => {
             let function = match name {
@@ -202,14 +206,14 @@ fn numbers(name: &str) -> Vec<Candidate> {
             };
             vec![
                 pure(&[Float8], Float8, function),
-                candidate(&[Numeric], Numeric, Build::Refused),
+                candidate(&[Numeric], Numeric, Implementation::Unsupported),
             ]
         }
         _ => Vec::new(),
     }
 }
 
-fn times(name: &str) -> Vec<Candidate> {
+fn datetime_functions(name: &str) -> Vec<Candidate> {
     use Function as F;
     match name {
         "date_trunc" => [TimestampTz, Timestamp]
@@ -231,7 +235,7 @@ fn times(name: &str) -> Vec<Candidate> {
             .chain(
                 [Interval, Int4, Int8, Numeric, Float4, Float8]
                     .iter()
-                    .map(|t| candidate(&[*t, Text], Text, Build::Refused)),
+                    .map(|t| candidate(&[*t, Text], Text, Implementation::Unsupported)),
             )
             .collect(),
         "make_date" => vec![pure(&[Int4, Int4, Int4], Date, F::MakeDate)],
@@ -254,9 +258,9 @@ fn times(name: &str) -> Vec<Candidate> {
     }
 }
 
-fn stateful(name: &str) -> Vec<Candidate> {
+fn stateful_functions(name: &str) -> Vec<Candidate> {
     use HostFunction as H;
-    if let Some(list) = advisory(name) {
+    if let Some(list) = advisory_functions(name) {
         return list;
     }
     let int4s = Type::Array(&Type::Int4);
@@ -295,7 +299,7 @@ fn stateful(name: &str) -> Vec<Candidate> {
         "version" => vec![host(&[], Text, H::Version)],
         "current_database" => vec![host(&[], Name, H::CurrentDatabase)],
         "current_schema" => vec![host(&[], Name, H::CurrentSchema)],
-        "to_regclass" => vec![host(&[Text], RegClass, H::RelationIfAny)],
+        "to_regclass" => vec![host(&[Text], RegClass, H::ToRegclass)],
         "pg_is_in_recovery" => vec![host(&[], Bool, H::IsInRecovery)],
         "pg_notify" => vec![host(&[Text, Text], Void, H::Notify)],
         "pg_notification_queue_usage" => vec![host(&[], Float8, H::NotificationQueueUsage)],
@@ -304,7 +308,7 @@ fn stateful(name: &str) -> Vec<Candidate> {
 }
 
 /// The advisory lock functions: a `bigint`, or two `integer`s.
-fn advisory(name: &str) -> Option<Vec<Candidate>> {
+fn advisory_functions(name: &str) -> Option<Vec<Candidate>> {
     if name == "pg_advisory_unlock_all" {
         return Some(vec![host(&[], Void, HostFunction::AdvisoryUnlockAll)]);
     }
@@ -313,7 +317,7 @@ fn advisory(name: &str) -> Option<Vec<Candidate>> {
         "pg_advisory_unlock_shared" => (HostFunction::AdvisoryUnlock { shared: true }, Bool),
         _ => {
             let rest = name.strip_prefix("pg_")?;
-            let (attempt, rest) = match rest.strip_prefix("try_") {
+            let (try_lock, rest) = match rest.strip_prefix("try_") {
                 Some(rest) => (true, rest),
                 None => (false, rest),
             };
@@ -328,11 +332,11 @@ fn advisory(name: &str) -> Option<Vec<Candidate>> {
                 _ => return None,
             };
             let function = HostFunction::AdvisoryLock {
-                attempt,
+                try_lock,
                 shared,
                 transaction,
             };
-            (function, if attempt { Bool } else { Void })
+            (function, if try_lock { Bool } else { Void })
         }
     };
     Some(vec![

@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use rowlock_model::Value;
 
-use super::Lowering;
+use super::Binder;
 use super::access::{self, NoHost};
 use crate::plan::catalog::{Catalog, Table};
-use crate::plan::cost::{OrderKey, ways};
+use crate::plan::cost::{OrderKey, build_access_paths};
 use crate::plan::expr::{Compare, Comparison, Expr, Scope, compare, eval};
 use crate::plan::partition::{Bound, Partitioning};
-use crate::plan::query::{Conjunct, From, KeyCondition, KeyOp, Member, RangeKind, Rerun, Source};
+use crate::plan::query::{
+    Conjunct, From, KeyCondition, KeyOp, Member, RangeKind, RescanCandidate, Source,
+};
 use crate::plan::walk;
 
 /// Where each column of a table is in one of its descendants, by name; `None` if all are in the same
@@ -60,7 +62,7 @@ pub fn descendants(catalog: &dyn Catalog, table: &Arc<Table>) -> Vec<Arc<Table>>
     all
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// Fills in the access paths of a source, and for tables with children what is read of them. `order`:
     /// that of the rows wanted; `checked`: the rows are locked or written.
     pub(super) fn choose_access(&mut self, source: &mut Source, order: &[OrderKey], checked: bool) {
@@ -71,13 +73,14 @@ impl Lowering<'_> {
         if let RangeKind::Table(table) = &source.range[at].kind
             && source.range[at].members.is_none()
         {
-            source.ways = ways(table, at, &source.filter, order, checked).map(Box::new);
-            source.rerun = rerun(table, at, &source.filter, checked).map(Box::new);
+            source.access_paths =
+                build_access_paths(table, at, &source.filter, order, checked).map(Box::new);
+            source.rescan = rescan_candidate(table, at, &source.filter, checked).map(Box::new);
         }
     }
 
     fn choose_members(&mut self, source: &mut Source) {
-        access::choose(source);
+        access::choose_access_paths(source);
         for i in 0..source.range.len() {
             let RangeKind::Table(table) = source.range[i].kind.clone() else {
                 continue;
@@ -86,7 +89,7 @@ impl Lowering<'_> {
                 continue;
             }
             let conditions = access::conditions(source, i);
-            let tables = self.kept_members(&table, i as u32, &conditions);
+            let tables = self.prune_members(&table, i as u32, &conditions);
             if let [only] = &tables[..]
                 && only.id == table.id
             {
@@ -99,7 +102,7 @@ impl Lowering<'_> {
                     let columns = column_map(&table, &member);
                     let paths = access::member_paths(&member, columns.as_deref(), i, &conditions);
                     Member {
-                        access: access::first_bound(&paths),
+                        access: access::first_unparameterized(&paths),
                         paths,
                         columns,
                         stored: member.partitioned.is_none(),
@@ -112,7 +115,7 @@ impl Lowering<'_> {
     }
 
     /// A table with those descendants that may have rows which pass the conditions.
-    fn kept_members(
+    fn prune_members(
         &mut self,
         table: &Arc<Table>,
         entry: u32,
@@ -122,7 +125,7 @@ impl Lowering<'_> {
             return descendants(self.catalog, table);
         };
         let mut all = vec![Arc::clone(table)];
-        let keys = self.known_conditions(partitioning, entry, conditions);
+        let keys = self.pruning_conditions(partitioning, entry, conditions);
         let children = self.catalog.children(table.id);
         let others: Vec<&Bound> = children
             .iter()
@@ -134,17 +137,17 @@ impl Lowering<'_> {
                 None => true,
             };
             if kept {
-                all.extend(self.kept_members(child, entry, conditions));
+                all.extend(self.prune_members(child, entry, conditions));
             }
         }
         all
     }
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// Conditions on the first key of a partitioned table with what is constant while the statement
     /// runs, as far as it is known.
-    fn known_conditions(
+    fn pruning_conditions(
         &mut self,
         partitioning: &Partitioning,
         entry: u32,
@@ -156,7 +159,7 @@ impl Lowering<'_> {
         let found: Vec<KeyCondition> = access::conditions_on(&key.expr, entry, conditions);
         let mut known = Vec::with_capacity(found.len());
         for condition in found {
-            if let Some(value) = self.known_value(&condition.operand) {
+            if let Some(value) = self.constant_value(&condition.operand) {
                 known.push((condition.op, value));
             }
         }
@@ -164,7 +167,7 @@ impl Lowering<'_> {
     }
 
     /// The value of an expression over constants and known parameters.
-    fn known_value(&mut self, e: &Expr) -> Option<Value> {
+    fn constant_value(&mut self, e: &Expr) -> Option<Value> {
         let mut plain = true;
         let mut uses_parameters = false;
         walk::expr(&mut e.clone(), 0, &mut |e, _| {
@@ -198,14 +201,19 @@ impl Lowering<'_> {
 }
 
 /// What decides whether a sub-select that locks rows is run for each row of a table.
-fn rerun(table: &Table, entry: usize, filter: &[Conjunct], checked: bool) -> Option<Rerun> {
+fn rescan_candidate(
+    table: &Table,
+    entry: usize,
+    filter: &[Conjunct],
+    checked: bool,
+) -> Option<RescanCandidate> {
     let locking = |c: &Conjunct| match &c.expr {
         Expr::AnyOfRows {
             op: Compare::Eq,
             all: false,
             left,
             plan,
-        } => left.len() == 1 && plan.once && !plan.query.locks.is_empty(),
+        } => left.len() == 1 && plan.uncorrelated && !plan.query.locks.is_empty(),
         _ => false,
     };
     let conjunct = filter.iter().position(locking)?;
@@ -215,7 +223,7 @@ fn rerun(table: &Table, entry: usize, filter: &[Conjunct], checked: bool) -> Opt
     let (value, by) = left[0].clone();
     let mut others = filter.to_vec();
     let found = others.remove(conjunct);
-    let outer = ways(table, entry, &others, &[], checked)?;
+    let outer = build_access_paths(table, entry, &others, &[], checked)?;
     // As if the value was compared with a parameter.
     others.push(Conjunct {
         expr: Expr::Compare {
@@ -225,14 +233,14 @@ fn rerun(table: &Table, entry: usize, filter: &[Conjunct], checked: bool) -> Opt
         },
         ..found
     });
-    let lookup = ways(table, entry, &others, &[], checked)?;
-    let unique = lookup.list.iter().any(|way| {
-        let index = &table.indexes[way.index];
+    let lookup = build_access_paths(table, entry, &others, &[], checked)?;
+    let unique = lookup.index_paths.iter().any(|path| {
+        let index = &table.indexes[path.index];
         index.unique
             && index.keys.len() == 1
-            && way.keys.iter().any(|k| k.operand == Expr::Param(0))
+            && path.keys.iter().any(|k| k.operand == Expr::Param(0))
     });
-    Some(Rerun {
+    Some(RescanCandidate {
         unique,
         conjunct,
         outer,
@@ -241,7 +249,7 @@ fn rerun(table: &Table, entry: usize, filter: &[Conjunct], checked: bool) -> Opt
 }
 
 /// Whether a value of the key can pass a condition.
-fn passes(value: &Value, (op, operand): &(KeyOp, Value)) -> bool {
+fn satisfies(value: &Value, (op, operand): &(KeyOp, Value)) -> bool {
     let by = |op| compare::compare(op, value, operand, &Comparison::Plain) == Some(true);
     match op {
         KeyOp::Eq => by(Compare::Eq),
@@ -262,19 +270,19 @@ fn passes(value: &Value, (op, operand): &(KeyOp, Value)) -> bool {
 
 /// Whether a partition can have rows that pass all conditions.
 fn may_match(bound: &Bound, keys: &[(KeyOp, Value)], others: &[&Bound]) -> bool {
-    let elsewhere = |value: &Value| {
+    let in_other_partition = |value: &Value| {
         let value = std::slice::from_ref(value);
-        others.iter().any(|other| other.admits(value))
+        others.iter().any(|other| other.accepts(value))
     };
     match bound {
         Bound::List(list) => list
             .iter()
-            .any(|value| keys.iter().all(|key| passes(value, key))),
+            .any(|value| keys.iter().all(|key| satisfies(value, key))),
         Bound::Range { from, to } => keys.iter().all(|(op, operand)| {
             range_may_match(from.first(), to.first(), to.len() > 1, *op, operand)
         }),
         Bound::Hash { .. } => keys.iter().all(|(op, operand)| {
-            let admits = |value: &Value| bound.admits(std::slice::from_ref(value));
+            let admits = |value: &Value| bound.accepts(std::slice::from_ref(value));
             match (op, operand) {
                 (KeyOp::Eq, value) => admits(value),
                 (KeyOp::Any, Value::Array(items)) => items.iter().any(admits),
@@ -283,25 +291,25 @@ fn may_match(bound: &Bound, keys: &[(KeyOp, Value)], others: &[&Bound]) -> bool 
             }
         }),
         Bound::Default => keys.iter().all(|(op, operand)| match (op, operand) {
-            (KeyOp::Eq, value) => !elsewhere(value),
-            (KeyOp::Any, Value::Array(items)) => items.iter().any(|item| !elsewhere(item)),
-            (KeyOp::IsNull, _) => !elsewhere(&Value::Null),
+            (KeyOp::Eq, value) => !in_other_partition(value),
+            (KeyOp::Any, Value::Array(items)) => items.iter().any(|item| !in_other_partition(item)),
+            (KeyOp::IsNull, _) => !in_other_partition(&Value::Null),
             _ => true,
         }),
     }
 }
 
 fn range_may_match(
-    from: Option<&crate::plan::partition::Edge>,
-    to: Option<&crate::plan::partition::Edge>,
+    from: Option<&crate::plan::partition::RangeDatum>,
+    to: Option<&crate::plan::partition::RangeDatum>,
     to_included: bool,
     op: KeyOp,
     operand: &Value,
 ) -> bool {
-    use crate::plan::partition::Edge;
+    use crate::plan::partition::RangeDatum;
     // Whether there are values of the partition that are not below, or not above the operand.
     let reaches = |value: &Value| match to {
-        Some(Edge::Value(edge)) => {
+        Some(RangeDatum::Value(edge)) => {
             let op = if to_included {
                 Compare::Le
             } else {
@@ -309,14 +317,14 @@ fn range_may_match(
             };
             compare::compare(op, value, edge, &Comparison::Plain) != Some(false)
         }
-        Some(Edge::Min) => false,
+        Some(RangeDatum::Min) => false,
         _ => true,
     };
     let begins = |value: &Value, op| match from {
-        Some(Edge::Value(edge)) => {
+        Some(RangeDatum::Value(edge)) => {
             compare::compare(op, edge, value, &Comparison::Plain) != Some(false)
         }
-        Some(Edge::Max) => false,
+        Some(RangeDatum::Max) => false,
         _ => true,
     };
     match op {

@@ -4,13 +4,13 @@ use rowlock_model::{DbError, Value};
 use sqlparser::ast;
 
 use super::names::Level;
-use super::{Lowering, Typed, constant, error, ident, unsupported};
+use super::{Binder, Typed, constant, error, ident, unsupported};
 use crate::parse::tokens::start_of;
 use crate::plan::expr::{Expr, Function};
 use crate::plan::types::Type;
 
 /// A value as JSON, by the rules of `to_jsonb` or `to_json`.
-pub(super) fn converted(typed: Typed, binary: bool) -> Expr {
+pub(super) fn to_json_expr(typed: Typed, binary: bool) -> Expr {
     if let Type::Row(row) = typed.ty {
         let mut args = Vec::new();
         for (i, (name, ty)) in row.fields().enumerate() {
@@ -19,7 +19,7 @@ pub(super) fn converted(typed: Typed, binary: bool) -> Expr {
                 args: vec![typed.expr.clone()],
             };
             args.push(Expr::Const(Value::text(name)));
-            args.push(converted(Typed::new(field, ty, typed.at), binary));
+            args.push(to_json_expr(Typed::new(field, ty, typed.at), binary));
         }
         let function = match binary {
             true => Function::JsonbBuildObject,
@@ -43,7 +43,7 @@ pub(super) fn json_type(binary: bool) -> Type {
     if binary { Type::Jsonb } else { Type::Json }
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// `jsonb_build_object(..)`, `json_build_object(..)`.
     pub(super) fn json_object(
         &mut self,
@@ -53,14 +53,14 @@ impl Lowering<'_> {
     ) -> Result<Typed, DbError> {
         let mut parts = Vec::with_capacity(args.len());
         for (i, arg) in args.iter().enumerate() {
-            let typed = self.settle(arg.clone())?;
+            let typed = self.resolve_unknown(arg.clone())?;
             parts.push(if i % 2 == 0 {
                 Expr::Call {
                     function: Function::Output(typed.ty),
                     args: vec![typed.expr],
                 }
             } else {
-                converted(typed, binary)
+                to_json_expr(typed, binary)
             });
         }
         let function = if binary {
@@ -76,7 +76,7 @@ impl Lowering<'_> {
     }
 
     /// `jsonb_build_array(..)`, `json_build_array(..)`.
-    pub(super) fn json_list(
+    pub(super) fn json_array(
         &mut self,
         binary: bool,
         args: &[Typed],
@@ -84,8 +84,8 @@ impl Lowering<'_> {
     ) -> Result<Typed, DbError> {
         let mut parts = Vec::with_capacity(args.len());
         for arg in args {
-            let typed = self.settle(arg.clone())?;
-            parts.push(converted(typed, binary));
+            let typed = self.resolve_unknown(arg.clone())?;
+            parts.push(to_json_expr(typed, binary));
         }
         let ty = json_type(binary);
         let expr = Expr::Call {
@@ -104,10 +104,10 @@ impl Lowering<'_> {
     ) -> Result<Typed, DbError> {
         let ty = json_type(name.starts_with("jsonb"));
         let as_text = name.ends_with("_text");
-        let whole = self.require(args[0].clone(), ty, name)?;
+        let whole = self.require_type(args[0].clone(), ty, name)?;
         let mut path = Vec::with_capacity(args.len() - 1);
         for arg in &args[1..] {
-            path.push(self.require(arg.clone(), Type::Text, name)?.expr);
+            path.push(self.require_type(arg.clone(), Type::Text, name)?.expr);
         }
         let expr = Expr::Call {
             function: Function::JsonPath(as_text, ty),
@@ -151,7 +151,11 @@ impl Lowering<'_> {
         }
         if let Some(row) = self.item_row(&folded, at)? {
             let json = self.fields_as_json(row.fields, binary, at)?;
-            return Ok(Some(Typed::new(row.absent.around(json.expr), json.ty, at)));
+            return Ok(Some(Typed::new(
+                row.null_extension.wrap(json.expr),
+                json.ty,
+                at,
+            )));
         }
         let Some(fields) = self.variable_fields(name)? else {
             return Ok(None);
@@ -164,7 +168,7 @@ impl Lowering<'_> {
 
     /// `ROW(a, b)` as JSON: its fields are `f1`, `f2`, ...
     fn record_as_json(&mut self, call: &ast::Function, binary: bool) -> Result<Typed, DbError> {
-        let at = super::place(call, self.begin);
+        let at = super::start_offset(call, self.begin);
         let ast::FunctionArguments::List(list) = &call.args else {
             return error("42601", "syntax error", at);
         };
@@ -174,7 +178,7 @@ impl Lowering<'_> {
                 return unsupported("this field of a row", at);
             };
             let typed = self.expr(tree)?;
-            fields.push((format!("f{}", i + 1), self.settle(typed)?));
+            fields.push((format!("f{}", i + 1), self.resolve_unknown(typed)?));
         }
         self.fields_as_json(fields, binary, at)
     }
@@ -188,7 +192,7 @@ impl Lowering<'_> {
         let mut args = Vec::with_capacity(2 * fields.len());
         for (name, typed) in fields {
             args.push(constant(Value::text(name), Type::Text, at).expr);
-            args.push(converted(typed, binary));
+            args.push(to_json_expr(typed, binary));
         }
         let function = if binary {
             Function::JsonbBuildObject

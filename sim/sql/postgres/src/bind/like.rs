@@ -3,12 +3,12 @@
 use rowlock_model::DbError;
 use sqlparser::ast;
 
-use super::partition::moved;
+use super::partition::remap_columns;
 use super::table::NewTable;
-use super::{Lowering, absent};
+use super::{Binder, reject_if};
 use crate::parse::like;
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// Columns, and what else is asked for, of another table.
     pub(super) fn like_table(
         &mut self,
@@ -20,8 +20,8 @@ impl Lowering<'_> {
         let ast::CreateTableLike { name, defaults: _ } = like;
         let source = self.existing_table(name)?;
         let text = self.text.get(self.begin..).unwrap_or_default();
-        let asked = like::included(text);
-        let includes = |part: &str| asked.iter().any(|p| p == part || p == "ALL");
+        let included = like::included(text);
+        let includes = |part: &str| included.iter().any(|p| p == part || p == "ALL");
         let mut map = vec![usize::MAX; source.columns.len()];
         for (at, column) in source
             .columns
@@ -31,7 +31,7 @@ impl Lowering<'_> {
         {
             let mut column = column.clone();
             let own_sequence = column.identity.is_some() && includes("IDENTITY");
-            absent(own_sequence, "LIKE .. INCLUDING IDENTITY", self.begin)?;
+            reject_if(own_sequence, "LIKE .. INCLUDING IDENTITY", self.begin)?;
             if column.identity.take().is_some() || !includes("DEFAULTS") {
                 column.default = None;
             }
@@ -44,13 +44,13 @@ impl Lowering<'_> {
         }
         for column in &mut new.table.columns {
             if let Some(generated) = &mut column.generated {
-                moved(generated, &map);
+                remap_columns(generated, &map);
             }
         }
         if includes("CONSTRAINTS") {
             for check in &source.checks {
                 let mut check = check.clone();
-                moved(&mut check.expr, &map);
+                remap_columns(&mut check.expr, &map);
                 new.table.checks.push(check);
             }
         }

@@ -3,16 +3,16 @@
 use rowlock_model::{DbError, Value};
 use sqlparser::ast;
 
-use super::names::Place;
+use super::names::ExprContext;
 use super::write::is_default;
-use super::{CteList, Lowering, absent, error, place, unsupported};
+use super::{Binder, CteList, error, reject_if, start_offset, unsupported};
 use crate::parse::tokens::start_of;
 use crate::plan::catalog::{Identity, Table};
 use crate::plan::expr::Expr;
 use crate::plan::query::{From, Join, OutputColumn, Source};
 use crate::plan::write::{Merge, MergeAction, MergeWhen, Write};
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// `MERGE INTO target USING source ON .. WHEN ..`, inside its level.
     pub(super) fn merge(
         &mut self,
@@ -33,12 +33,12 @@ impl Lowering<'_> {
         if !into {
             return error("42601", "syntax error at or near \"MERGE\"", at);
         }
-        absent(output.is_some(), "RETURNING of MERGE", at)?;
+        reject_if(output.is_some(), "RETURNING of MERGE", at)?;
         let target = ast::TableWithJoins {
             relation: table.clone(),
             joins: Vec::new(),
         };
-        let table = self.written_table(&target, at)?;
+        let table = self.target_table(&target, at)?;
         let target_names = std::mem::take(&mut self.level().names);
         let list = [ast::TableWithJoins {
             relation: source.clone(),
@@ -50,7 +50,8 @@ impl Lowering<'_> {
         let source_names = std::mem::take(&mut self.level().names);
         let both = target_names.join(source_names.clone());
         self.level().names = both.clone();
-        let typed = self.at_place(Place::Clause("JOIN conditions"), |this| this.expr(on))?;
+        let typed =
+            self.in_context(ExprContext::Clause("JOIN conditions"), |this| this.expr(on))?;
         let on = super::select::conjuncts(self.condition(typed, "JOIN/ON")?);
         let inserts = clauses
             .iter()
@@ -62,8 +63,9 @@ impl Lowering<'_> {
                 ast::MergeClauseKind::NotMatched => false,
                 _ => return error("42601", "syntax error in MERGE", at),
             };
-            let certain = |when: &MergeWhen| when.matched == matched && when.condition.is_none();
-            if actions.iter().any(certain) {
+            let is_unconditional =
+                |when: &MergeWhen| when.matched == matched && when.condition.is_none();
+            if actions.iter().any(is_unconditional) {
                 return error(
                     "42601",
                     "unreachable WHEN clause specified after unconditional WHEN clause",
@@ -79,9 +81,10 @@ impl Lowering<'_> {
             let condition = match &clause.predicate {
                 None => None,
                 Some(tree) => {
-                    let typed = self.at_place(Place::Clause("MERGE WHEN conditions"), |this| {
-                        this.expr(tree)
-                    })?;
+                    let typed = self
+                        .in_context(ExprContext::Clause("MERGE WHEN conditions"), |this| {
+                            this.expr(tree)
+                        })?;
                     Some(self.condition(typed, "WHEN")?)
                 }
             };
@@ -102,8 +105,8 @@ impl Lowering<'_> {
                 on,
             }),
             filter: Vec::new(),
-            ways: None,
-            rerun: None,
+            access_paths: None,
+            rescan: None,
         };
         self.choose_access(&mut source, &[], true);
         let write = Write::Merge(Merge {
@@ -129,14 +132,15 @@ impl Lowering<'_> {
                 let ast::MergeUpdateKind::Set(assignments) = &update.kind else {
                     return unsupported("this UPDATE in MERGE", at);
                 };
-                let odd = update.update_predicate.is_some() || update.delete_predicate.is_some();
-                absent(odd, "WHERE in an action of MERGE", at)?;
+                let has_where =
+                    update.update_predicate.is_some() || update.delete_predicate.is_some();
+                reject_if(has_where, "WHERE in an action of MERGE", at)?;
                 let (set, rows) = self.assignments(table, assignments)?;
-                absent(!rows.is_empty(), "SET (..) = (SELECT ..) in MERGE", at)?;
+                reject_if(!rows.is_empty(), "SET (..) = (SELECT ..) in MERGE", at)?;
                 Ok(MergeAction::Update { set })
             }
             ast::MergeAction::Insert(insert) if !matched => {
-                absent(
+                reject_if(
                     insert.insert_predicate.is_some(),
                     "WHERE in an action of MERGE",
                     at,
@@ -169,17 +173,18 @@ impl Lowering<'_> {
                 .position(|c| *c == i)
                 .and_then(|k| row.content.get(k));
             exprs.push(match given {
-                Some(tree) if is_default(tree) => self.default_of(column),
+                Some(tree) if is_default(tree) => self.column_default(column),
                 Some(tree) => {
-                    let place = place(tree, at);
+                    let place = start_offset(tree, at);
                     if column.generated.is_some() || column.identity == Some(Identity::Always) {
                         return unsupported("a value for a generated column in MERGE", place);
                     }
-                    let typed = self.at_place(Place::Clause("VALUES"), |this| this.expr(tree))?;
+                    let typed =
+                        self.in_context(ExprContext::Clause("VALUES"), |this| this.expr(tree))?;
                     self.assign(typed, column)?.expr
                 }
                 None if column.generated.is_some() || column.dropped => Expr::Const(Value::Null),
-                None => self.default_of(column),
+                None => self.column_default(column),
             });
         }
         Ok(MergeAction::Insert { values: exprs })

@@ -12,13 +12,13 @@ use sqlparser::ast;
 use sqlparser::ast::Spanned;
 
 use crate::parse::control::TableLockMode;
-use crate::parse::tokens::{end_of, is_known, start_of};
+use crate::parse::tokens::{end_of, has_location, start_of};
 use crate::parse::{Statement, StatementKind};
 use crate::plan::catalog::{Catalog, RelationId, Table};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Cte, CteId, OutputColumn, SubPlanId};
-use crate::plan::types::{Declared, Modifier, Type};
-use crate::plan::{Plan, PlanKind, Rejected, TableLock};
+use crate::plan::types::{DeclaredType, Modifier, Type};
+use crate::plan::{Plan, PlanError, PlanKind, TableLock};
 
 pub(crate) mod access;
 mod aggregate;
@@ -68,17 +68,17 @@ use variables::Variables;
 /// # Errors
 /// What the server's analysis raises, with its code and place; `unsupported` for what is not
 /// modelled.
-pub fn lower(
+pub fn bind(
     statement: &Statement,
     catalog: &dyn Catalog,
     params: &[Type],
-) -> Result<Plan, Rejected> {
+) -> Result<Plan, PlanError> {
     static NONE: Variables = Variables {
         list: Vec::new(),
         columns_first: true,
         numbered: usize::MAX,
     };
-    lower_inside(statement, catalog, params, &NONE)
+    bind_in_routine(statement, catalog, params, &NONE)
 }
 
 /// As [`lower`], for a statement that is sent with values for its parameters: partitions are left out
@@ -87,24 +87,24 @@ pub fn lower(
 ///
 /// # Errors
 /// As [`lower`]; 42P02, 08P01 for a parameter without a value.
-pub fn lower_sent(
+pub fn bind_with_values(
     statement: &Statement,
     catalog: &dyn Catalog,
     params: &[Type],
     values: &[Value],
-) -> Result<Plan, Rejected> {
+) -> Result<Plan, PlanError> {
     let variables = Variables {
         list: Vec::new(),
         columns_first: true,
         numbered: if values.is_empty() { 0 } else { usize::MAX },
     };
-    let plan = lower_with(statement, catalog, params, &variables, values)?;
+    let plan = bind_statement(statement, catalog, params, &variables, values)?;
     if plan.params.len() > values.len() && !values.is_empty() {
-        let (sent, wanted) = (values.len(), plan.params.len());
+        let (sent, required) = (values.len(), plan.params.len());
         return Err(DbError::postgres(
             "08P01",
             format!(
-                "bind message supplies {sent} parameters, but prepared statement \"\" requires {wanted}"
+                "bind message supplies {sent} parameters, but prepared statement \"\" requires {required}"
             ),
         ).into());
     }
@@ -115,9 +115,9 @@ pub fn lower_sent(
 ///
 /// # Errors
 /// 42704, or `unsupported`.
-pub fn variable_type(ty: &ast::DataType, catalog: &dyn Catalog) -> Result<Declared, DbError> {
+pub fn variable_type(ty: &ast::DataType, catalog: &dyn Catalog) -> Result<DeclaredType, DbError> {
     let variables = Variables::default();
-    Lowering::new("", 0, catalog, &[], &variables).data_type(ty, 0)
+    Binder::new("", 0, catalog, &[], &variables).data_type(ty, 0)
 }
 
 /// As [`lower`], for a statement of a function: names may be those of `variables`, which are among
@@ -125,35 +125,35 @@ pub fn variable_type(ty: &ast::DataType, catalog: &dyn Catalog) -> Result<Declar
 ///
 /// # Errors
 /// As [`lower`].
-pub fn lower_inside(
+pub fn bind_in_routine(
     statement: &Statement,
     catalog: &dyn Catalog,
     params: &[Type],
     variables: &Variables,
-) -> Result<Plan, Rejected> {
-    lower_with(statement, catalog, params, variables, &[])
+) -> Result<Plan, PlanError> {
+    bind_statement(statement, catalog, params, variables, &[])
 }
 
-fn lower_with(
+fn bind_statement(
     statement: &Statement,
     catalog: &dyn Catalog,
     params: &[Type],
     variables: &Variables,
     values: &[Value],
-) -> Result<Plan, Rejected> {
-    let mut lowering = Lowering::new(
+) -> Result<Plan, PlanError> {
+    let mut binder = Binder::new(
         &statement.text,
         statement.offset,
         catalog,
         params,
         variables,
     );
-    lowering.values = values;
+    binder.values = values;
     let tree = match &statement.kind {
         StatementKind::Data(tree) => tree,
         StatementKind::Do(block) => {
-            let (kind, columns, tag) = lowering.do_block(block);
-            return Ok(lowering.finish(kind, columns, tag)?);
+            let (kind, columns, tag) = binder.do_block(block);
+            return Ok(binder.finish(kind, columns, tag)?);
         }
         StatementKind::Control(_) => {
             return Err(DbError::unsupported(
@@ -163,12 +163,12 @@ fn lower_with(
             .into());
         }
     };
-    match lowering.statement(tree) {
-        Ok((kind, columns, tag)) => Ok(lowering.finish(kind, columns, tag)?),
+    match binder.statement(tree) {
+        Ok((kind, columns, tag)) => Ok(binder.finish(kind, columns, tag)?),
         Err(error) if error.class == ErrorClass::Unsupported => Err(error.into()),
-        Err(error) => Err(Rejected {
+        Err(error) => Err(PlanError {
             error: Box::new(error),
-            locks: [lowering.changed, lowering.locks].concat(),
+            locks: [binder.ddl_locks, binder.locks].concat(),
         }),
     }
 }
@@ -194,7 +194,7 @@ impl Typed {
     }
 
     /// A literal or parameter whose type is still open.
-    fn is_open(&self) -> bool {
+    fn is_untyped(&self) -> bool {
         self.ty == Type::Unknown
     }
 }
@@ -211,7 +211,7 @@ struct VisibleCte {
 #[derive(Clone, Debug)]
 enum CteSource {
     /// Computed once.
-    Once(CteId),
+    Materialized(CteId),
     /// Put in place of each reference.
     Inline {
         /// The query.
@@ -224,7 +224,7 @@ enum CteSource {
 }
 
 /// The state of lowering one statement.
-struct Lowering<'c> {
+struct Binder<'c> {
     catalog: &'c dyn Catalog,
     /// What names mean that are no columns.
     variables: &'c Variables,
@@ -241,7 +241,7 @@ struct Lowering<'c> {
     locks: Vec<TableLock>,
     /// The tables that a change of the schema has looked into, in case it is rejected.
     /// One that is not says by its plan what it locks.
-    changed: Vec<TableLock>,
+    ddl_locks: Vec<TableLock>,
     /// Descendants that are locked as the table with this id, but only once all of the statement is
     /// analysed.
     late_locks: Vec<(Arc<Table>, RelationId)>,
@@ -252,8 +252,8 @@ struct Lowering<'c> {
 }
 
 /// `unsupported`, at a byte.
-fn unsupported<T>(what: impl std::fmt::Display, at: usize) -> Result<T, DbError> {
-    Err(DbError::unsupported(what, Some(at)))
+fn unsupported<T>(feature: impl std::fmt::Display, at: usize) -> Result<T, DbError> {
+    Err(DbError::unsupported(feature, Some(at)))
 }
 
 /// An error of the server, at a byte.
@@ -262,9 +262,9 @@ fn error<T>(code: &str, message: impl Into<Arc<str>>, at: usize) -> Result<T, Db
 }
 
 /// Refuses a part of a tree that is present but not modelled.
-fn absent(present: bool, what: &str, at: usize) -> Result<(), DbError> {
+fn reject_if(present: bool, feature: &str, at: usize) -> Result<(), DbError> {
     if present {
-        return unsupported(what, at);
+        return unsupported(feature, at);
     }
     Ok(())
 }
@@ -278,9 +278,9 @@ fn ident(ident: &ast::Ident) -> String {
 }
 
 /// Where a piece of the tree begins; `fallback` if the tree does not say.
-fn place(node: &impl Spanned, fallback: usize) -> usize {
+fn start_offset(node: &impl Spanned, fallback: usize) -> usize {
     let span = node.span();
-    if is_known(span) {
+    if has_location(span) {
         start_of(span)
     } else {
         fallback
@@ -288,9 +288,9 @@ fn place(node: &impl Spanned, fallback: usize) -> usize {
 }
 
 /// Where a piece of the tree ends.
-fn end_place(node: &impl Spanned, fallback: usize) -> usize {
+fn end_offset(node: &impl Spanned, fallback: usize) -> usize {
     let span = node.span();
-    if is_known(span) {
+    if has_location(span) {
         end_of(span)
     } else {
         fallback
@@ -303,17 +303,17 @@ fn constant(value: Value, ty: Type, at: usize) -> Typed {
 }
 
 /// What lowering a statement gives: the plan, its columns and tag.
-type Lowered = (PlanKind, Vec<OutputColumn>, &'static str);
+type BoundStatement = (PlanKind, Vec<OutputColumn>, &'static str);
 
-impl<'c> Lowering<'c> {
+impl<'c> Binder<'c> {
     fn new(
         text: &'c str,
         begin: usize,
         catalog: &'c dyn Catalog,
         params: &[Type],
         variables: &'c Variables,
-    ) -> Lowering<'c> {
-        Lowering {
+    ) -> Binder<'c> {
+        Binder {
             catalog,
             variables,
             text,
@@ -324,7 +324,7 @@ impl<'c> Lowering<'c> {
             levels: Vec::new(),
             ctes: Vec::new(),
             locks: Vec::new(),
-            changed: Vec::new(),
+            ddl_locks: Vec::new(),
             late_locks: Vec::new(),
             subplans: 0,
             cte_count: 0,
@@ -333,15 +333,15 @@ impl<'c> Lowering<'c> {
     }
 }
 
-impl Lowering<'_> {
-    fn statement(&mut self, tree: &ast::Statement) -> Result<Lowered, DbError> {
+impl Binder<'_> {
+    fn statement(&mut self, tree: &ast::Statement) -> Result<BoundStatement, DbError> {
         match tree {
             ast::Statement::Query(query) => {
-                if let Some(lowered) = self.write_with_ctes(query)? {
-                    return Ok(lowered);
+                if let Some(bound) = self.write_with_ctes(query)? {
+                    return Ok(bound);
                 }
                 let query = self.query(query, &[])?;
-                let columns = visible(&query.columns);
+                let columns = client_columns(&query.columns);
                 Ok((PlanKind::Query(Box::new(query)), columns, "SELECT"))
             }
             ast::Statement::Insert(_)
@@ -385,11 +385,11 @@ impl Lowering<'_> {
         Ok(Plan {
             kind,
             params,
-            for_values: self.for_values,
+            is_parameter_specific: self.for_values,
             columns,
             tag,
             locks: self.locks,
-            ctes: self.cte_count,
+            cte_count: self.cte_count,
         })
     }
 
@@ -415,7 +415,7 @@ impl Lowering<'_> {
             None => self.locks.push(TableLock {
                 table: table.clone(),
                 mode,
-                indexes: true,
+                locks_indexes: true,
             }),
         }
     }
@@ -425,26 +425,26 @@ impl Lowering<'_> {
         let mode = TableLockMode::RowExclusive;
         let same = |lock: &&mut TableLock| lock.table.id == table.id && lock.mode == mode;
         match self.locks.iter_mut().find(same) {
-            Some(lock) => lock.indexes |= indexes,
+            Some(lock) => lock.locks_indexes |= indexes,
             None => self.locks.push(TableLock {
                 table: table.clone(),
                 mode,
-                indexes,
+                locks_indexes: indexes,
             }),
         }
     }
 
     /// The table that a change of the schema is about, which the server locks so before it looks into it.
-    fn changed_table(
+    fn ddl_target(
         &mut self,
         name: &ast::ObjectName,
         mode: TableLockMode,
     ) -> Result<Arc<Table>, DbError> {
         let table = self.existing_table(name)?;
-        self.changed.push(TableLock {
+        self.ddl_locks.push(TableLock {
             table: Arc::clone(&table),
             mode,
-            indexes: false,
+            locks_indexes: false,
         });
         Ok(table)
     }
@@ -482,7 +482,7 @@ impl Lowering<'_> {
 }
 
 /// The columns as a client sees them: literals without a type are text.
-fn visible(columns: &[OutputColumn]) -> Vec<OutputColumn> {
+fn client_columns(columns: &[OutputColumn]) -> Vec<OutputColumn> {
     columns
         .iter()
         .map(|c| OutputColumn {

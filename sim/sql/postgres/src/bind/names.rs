@@ -5,15 +5,15 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use sqlparser::ast;
 
-use super::{Lowering, Typed, error, ident, unsupported};
+use super::{Binder, Typed, error, ident, unsupported};
 use crate::parse::tokens::start_of;
 use crate::plan::expr::{Aggregate, Expr, SystemColumn, Window};
 use crate::plan::query::{OutputColumn, RangeEntry, RangeKind};
-use crate::plan::types::{Declared, Modifier, Type};
+use crate::plan::types::{DeclaredType, Modifier, Type};
 
 /// Where in a query an expression stands: decides whether aggregates are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ExprContext {
     /// The select list, `ORDER BY`, `DISTINCT ON`.
     Targets,
     /// `HAVING`.
@@ -54,7 +54,7 @@ pub(super) struct Level {
     /// The range table so far.
     pub(super) range: Vec<RangeEntry>,
     /// Declared types of the entries' columns.
-    pub(super) declared: Vec<Vec<Declared>>,
+    pub(super) declared: Vec<Vec<DeclaredType>>,
     /// What can be named at the present place.
     pub(super) names: Namespace,
     /// Aggregates found so far.
@@ -62,35 +62,35 @@ pub(super) struct Level {
     /// Window functions found so far.
     pub(super) windows: Vec<Window>,
     /// Where we are.
-    pub(super) place: Place,
+    pub(super) context: ExprContext,
     /// Inside the arguments of an aggregate of this level.
     pub(super) in_aggregate: bool,
     /// The entry of a set-returning function in the select list, which is joined last.
-    pub(super) in_targets: Option<usize>,
+    pub(super) target_srf: Option<usize>,
     /// Entries that stand for common table expressions put in place of a reference.
     pub(super) inlined: Vec<usize>,
     /// Columns that were named outside of aggregates: entry, column, byte.
-    pub(super) mentions: Vec<(u32, u32, usize)>,
+    pub(super) column_refs: Vec<(u32, u32, usize)>,
 }
 
 impl Level {
-    pub(super) fn new(place: Place) -> Level {
+    pub(super) fn new(place: ExprContext) -> Level {
         Level {
             range: Vec::new(),
             declared: Vec::new(),
             names: Namespace::default(),
             aggregates: Vec::new(),
             windows: Vec::new(),
-            place,
+            context: place,
             in_aggregate: false,
-            in_targets: None,
+            target_srf: None,
             inlined: Vec::new(),
-            mentions: Vec::new(),
+            column_refs: Vec::new(),
         }
     }
 
     /// Adds an entry; the columns that it makes nameable.
-    pub(super) fn add(&mut self, entry: RangeEntry, declared: Vec<Declared>) -> Namespace {
+    pub(super) fn add(&mut self, entry: RangeEntry, declared: Vec<DeclaredType>) -> Namespace {
         let index = self.range.len();
         let dropped: Vec<bool> = match &entry.kind {
             RangeKind::Table(table) => table.columns.iter().map(|c| c.dropped).collect(),
@@ -142,7 +142,7 @@ pub(super) fn entry(
 }
 
 /// The expression read `by` levels further in.
-pub(super) fn lifted(expr: &Expr, by: u32) -> Expr {
+pub(super) fn shift_levels(expr: &Expr, by: u32) -> Expr {
     let mut expr = expr.clone();
     if by > 0 {
         crate::plan::walk::expr(&mut expr, 0, &mut |e, depth| {
@@ -159,7 +159,7 @@ pub(super) fn lifted(expr: &Expr, by: u32) -> Expr {
     expr
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// A column named without a table.
     pub(super) fn column(&mut self, name: &ast::Ident) -> Result<Typed, DbError> {
         let at = start_of(name.span);
@@ -177,13 +177,13 @@ impl Lowering<'_> {
                     );
                 }
                 let typed = Typed {
-                    expr: lifted(&column.expr, distance as u32),
+                    expr: shift_levels(&column.expr, distance as u32),
                     ty: column.ty,
                     modifier: column.modifier,
                     at,
                 };
-                self.refuse_ambiguous(&folded, at)?;
-                self.mention(index, distance, &typed);
+                self.check_variable_conflict(&folded, at)?;
+                self.record_column_ref(index, distance, &typed);
                 return Ok(typed);
             }
             if let Some(typed) = self.system_column(index, distance, None, &folded, at)? {
@@ -197,14 +197,14 @@ impl Lowering<'_> {
             return Ok(row);
         }
         let known = self.levels.iter().flat_map(|level| &level.range);
-        if let Some(catalog) = known.filter_map(partial).next() {
+        if let Some(catalog) = known.filter_map(partial_catalog_name).next() {
             return unsupported(format!("this column of {catalog}"), at);
         }
         error("42703", format!("column \"{folded}\" does not exist"), at)
     }
 
     /// Remembers where a column was named, for messages about grouping.
-    pub(super) fn mention(&mut self, index: usize, distance: usize, typed: &Typed) {
+    pub(super) fn record_column_ref(&mut self, index: usize, distance: usize, typed: &Typed) {
         let level = &mut self.levels[index];
         if let Expr::Column {
             entry,
@@ -214,12 +214,12 @@ impl Lowering<'_> {
             && l as usize == distance
             && !level.in_aggregate
         {
-            level.mentions.push((entry, column, typed.at));
+            level.column_refs.push((entry, column, typed.at));
         }
     }
 
     /// A column of a named table.
-    pub(super) fn qualified(&mut self, parts: &[ast::Ident]) -> Result<Typed, DbError> {
+    pub(super) fn qualified_column(&mut self, parts: &[ast::Ident]) -> Result<Typed, DbError> {
         let at = parts.first().map_or(0, |p| start_of(p.span));
         let (table, column) = match parts {
             [table, column] => (table, column),
@@ -259,13 +259,13 @@ impl Lowering<'_> {
                 modifier: level.declared[entry].get(i).and_then(|d| d.modifier),
                 at,
             };
-            self.mention(index, distance, &typed);
+            self.record_column_ref(index, distance, &typed);
             return Ok(typed);
         }
         if let Some(typed) = self.system_column(index, distance, Some(entry), &column, at)? {
             return Ok(typed);
         }
-        if let Some(catalog) = partial(&self.levels[index].range[entry]) {
+        if let Some(catalog) = partial_catalog_name(&self.levels[index].range[entry]) {
             return unsupported(format!("this column of {catalog}"), at);
         }
         error(
@@ -351,7 +351,7 @@ impl Lowering<'_> {
 }
 
 /// The name of the catalog behind an entry, if not all of its columns are modelled.
-pub(super) fn partial(entry: &RangeEntry) -> Option<&str> {
+pub(super) fn partial_catalog_name(entry: &RangeEntry) -> Option<&str> {
     match &entry.kind {
         RangeKind::Virtual(view) if view.is_partial => Some(&view.name),
         _ => None,

@@ -3,8 +3,8 @@
 
 use rowlock_model::DbError;
 
-use super::{Lowering, Typed, error, unsupported};
-use crate::plan::expr::function::{Arithmetic, Bits};
+use super::{Binder, Typed, error, unsupported};
+use crate::plan::expr::function::{Arithmetic, BitOp};
 use crate::plan::expr::{Compare, Expr, Function, HostFunction};
 use crate::plan::routine::RoutineId;
 use crate::plan::types::Type;
@@ -12,7 +12,7 @@ use crate::plan::types::coerce::{Category, Context, can_coerce, category, is_pre
 
 /// What a chosen operator or function becomes.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Build {
+pub(super) enum Implementation {
     /// A comparison.
     Compare(Compare),
     /// A pure function.
@@ -22,13 +22,13 @@ pub(super) enum Build {
     /// `LIKE`: ignoring case, negated.
     Like(bool, bool),
     /// `~`: ignoring case, negated.
-    Matches(bool, bool),
+    RegexpMatch(bool, bool),
     /// A stateful function.
     Host(HostFunction),
     /// A function that a user has defined.
     Routine(RoutineId),
     /// A function that exists and is not modelled.
-    Refused,
+    Unsupported,
 }
 
 /// An operator or function with its argument types.
@@ -36,15 +36,15 @@ pub(super) enum Build {
 pub(super) struct Candidate {
     pub(super) args: Vec<Type>,
     pub(super) result: Type,
-    pub(super) build: Build,
+    pub(super) implementation: Implementation,
 }
 
 /// A candidate.
-pub(super) fn candidate(args: &[Type], result: Type, build: Build) -> Candidate {
+pub(super) fn candidate(args: &[Type], result: Type, build: Implementation) -> Candidate {
     Candidate {
         args: args.to_vec(),
         result,
-        build,
+        implementation: build,
     }
 }
 
@@ -74,13 +74,13 @@ const COMPARABLE: [Type; 21] = [
 ];
 
 /// `text[]`.
-const TEXTS: Type = Type::Array(&Type::Text);
+const TEXT_ARRAY: Type = Type::Array(&Type::Text);
 
 const INTEGERS: [Type; 3] = [Type::Int2, Type::Int4, Type::Int8];
 const FLOATS: [Type; 2] = [Type::Float4, Type::Float8];
 
 /// The comparison that an operator's symbol means.
-pub(super) fn comparison_of(symbol: &str) -> Option<Compare> {
+pub(super) fn parse_comparison(symbol: &str) -> Option<Compare> {
     Some(match symbol {
         "=" => Compare::Eq,
         "<>" => Compare::Ne,
@@ -93,7 +93,7 @@ pub(super) fn comparison_of(symbol: &str) -> Option<Compare> {
 }
 
 fn comparisons(op: Compare) -> Vec<Candidate> {
-    let build = Build::Compare(op);
+    let build = Implementation::Compare(op);
     let mut list: Vec<Candidate> = COMPARABLE
         .iter()
         .map(|t| candidate(&[*t, *t], Type::Bool, build))
@@ -118,7 +118,7 @@ fn arithmetic(op: Arithmetic) -> Vec<Candidate> {
     use Type::{
         Date, Float4, Float8, Int2, Int4, Int8, Interval, Numeric, Time, Timestamp, TimestampTz,
     };
-    let pure = |f| Build::Pure(f);
+    let pure = |f| Implementation::Pure(f);
     let number = |a: Type, b: Type, result: Type| {
         candidate(&[a, b], result, pure(Function::Arithmetic(op, result)))
     };
@@ -155,7 +155,7 @@ fn arithmetic(op: Arithmetic) -> Vec<Candidate> {
                     Interval,
                     t,
                     t,
-                    Build::Swapped(Function::TimestampPlusInterval),
+                    Implementation::Swapped(Function::TimestampPlusInterval),
                 );
             }
             add(
@@ -165,7 +165,12 @@ fn arithmetic(op: Arithmetic) -> Vec<Candidate> {
                 pure(Function::IntervalArithmetic(op)),
             );
             add(Date, Int4, Date, pure(Function::DatePlusDays));
-            add(Int4, Date, Date, Build::Swapped(Function::DatePlusDays));
+            add(
+                Int4,
+                Date,
+                Date,
+                Implementation::Swapped(Function::DatePlusDays),
+            );
             add(
                 Date,
                 Interval,
@@ -176,21 +181,21 @@ fn arithmetic(op: Arithmetic) -> Vec<Candidate> {
                 Interval,
                 Date,
                 Timestamp,
-                Build::Swapped(Function::TimestampPlusInterval),
+                Implementation::Swapped(Function::TimestampPlusInterval),
             );
             add(Date, Time, Timestamp, pure(Function::DatePlusTime));
             add(
                 Time,
                 Date,
                 Timestamp,
-                Build::Swapped(Function::DatePlusTime),
+                Implementation::Swapped(Function::DatePlusTime),
             );
             add(Time, Interval, Time, pure(Function::TimePlusInterval));
             add(
                 Interval,
                 Time,
                 Time,
-                Build::Swapped(Function::TimePlusInterval),
+                Implementation::Swapped(Function::TimePlusInterval),
             );
         }
         Arithmetic::Subtract => {
@@ -221,7 +226,7 @@ fn arithmetic(op: Arithmetic) -> Vec<Candidate> {
                 Float8,
                 Interval,
                 Interval,
-                Build::Swapped(Function::IntervalTimes),
+                Implementation::Swapped(Function::IntervalTimes),
             );
         }
         Arithmetic::Divide => add(Interval, Float8, Interval, pure(Function::IntervalDivide)),
@@ -230,18 +235,26 @@ fn arithmetic(op: Arithmetic) -> Vec<Candidate> {
     list
 }
 
-fn bit_operators(op: Bits) -> Vec<Candidate> {
-    let shift = matches!(op, Bits::Left | Bits::Right);
+fn bit_operators(op: BitOp) -> Vec<Candidate> {
+    let shift = matches!(op, BitOp::Left | BitOp::Right);
     INTEGERS
         .iter()
         .map(|t| {
             let right = if shift { Type::Int4 } else { *t };
-            candidate(&[*t, right], *t, Build::Pure(Function::Bits(op, *t)))
+            candidate(
+                &[*t, right],
+                *t,
+                Implementation::Pure(Function::Bits(op, *t)),
+            )
         })
         .chain(std::iter::once({
             let right = if shift { Type::Int4 } else { Type::Bit };
             let function = Function::BitString(op);
-            candidate(&[Type::Bit, right], Type::Bit, Build::Pure(function))
+            candidate(
+                &[Type::Bit, right],
+                Type::Bit,
+                Implementation::Pure(function),
+            )
         }))
         .collect()
 }
@@ -251,26 +264,29 @@ fn range_operator(symbol: &str, element: &'static Type, pair: [Type; 2]) -> Opti
     let range = Type::Range(element);
     let is_range = pair.map(|ty| ty == range || ty == Type::Unknown);
     let (args, build) = match (symbol, is_range) {
-        ("=" | "<>", [true, true]) => ([range, range], Build::Compare(comparison_of(symbol)?)),
+        ("=" | "<>", [true, true]) => (
+            [range, range],
+            Implementation::Compare(parse_comparison(symbol)?),
+        ),
         ("&&", [true, true]) => {
             let function = Function::RangeOverlaps(*element);
-            ([range, range], Build::Pure(function))
+            ([range, range], Implementation::Pure(function))
         }
         ("@>", [true, true]) => {
             let function = Function::RangeContains(*element);
-            ([range, range], Build::Pure(function))
+            ([range, range], Implementation::Pure(function))
         }
         ("<@", [true, true]) => {
             let function = Function::RangeContains(*element);
-            ([range, range], Build::Swapped(function))
+            ([range, range], Implementation::Swapped(function))
         }
         ("@>", [true, false]) => {
             let function = Function::RangeContainsValue(*element);
-            ([range, *element], Build::Pure(function))
+            ([range, *element], Implementation::Pure(function))
         }
         ("<@", [false, true]) => {
             let function = Function::RangeContainsValue(*element);
-            ([*element, range], Build::Swapped(function))
+            ([*element, range], Implementation::Swapped(function))
         }
         _ => return None,
     };
@@ -280,16 +296,17 @@ fn range_operator(symbol: &str, element: &'static Type, pair: [Type; 2]) -> Opti
 /// The operators of two operands that a symbol can mean, polymorphic ones left out.
 fn binary_operators(symbol: &str) -> Vec<Candidate> {
     use Type::{Bytea, Char, Float8, Int4, Json, Jsonb, Name, Text};
-    if let Some(op) = comparison_of(symbol) {
+    if let Some(op) = parse_comparison(symbol) {
         return comparisons(op);
     }
-    let one = |args: &[Type], result, function| candidate(args, result, Build::Pure(function));
+    let one =
+        |args: &[Type], result, function| candidate(args, result, Implementation::Pure(function));
     match symbol {
         "+" => arithmetic(Arithmetic::Add),
         "-" => {
             let mut list = arithmetic(Arithmetic::Subtract);
             list.push(one(&[Jsonb, Text], Jsonb, Function::JsonbDeleteKeys));
-            list.push(one(&[Jsonb, TEXTS], Jsonb, Function::JsonbDeleteKeys));
+            list.push(one(&[Jsonb, TEXT_ARRAY], Jsonb, Function::JsonbDeleteKeys));
             list.push(one(&[Jsonb, Int4], Jsonb, Function::JsonbDeleteElement));
             list
         }
@@ -301,21 +318,21 @@ fn binary_operators(symbol: &str) -> Vec<Candidate> {
             candidate(
                 &[Type::Numeric, Type::Numeric],
                 Type::Numeric,
-                Build::Refused,
+                Implementation::Unsupported,
             ),
         ],
-        "&" => bit_operators(Bits::And),
-        "|" => bit_operators(Bits::Or),
-        "#" => bit_operators(Bits::Xor),
-        "<<" => bit_operators(Bits::Left),
-        ">>" => bit_operators(Bits::Right),
+        "&" => bit_operators(BitOp::And),
+        "|" => bit_operators(BitOp::Or),
+        "#" => bit_operators(BitOp::Xor),
+        "<<" => bit_operators(BitOp::Left),
+        ">>" => bit_operators(BitOp::Right),
         "||" => vec![
             one(&[Text, Text], Text, Function::Concat),
             one(&[Bytea, Bytea], Bytea, Function::BytesConcat),
             one(&[Jsonb, Jsonb], Jsonb, Function::JsonbConcat),
         ],
         "~~" | "!~~" | "~~*" | "!~~*" => {
-            let build = Build::Like(symbol.ends_with('*'), symbol.starts_with('!'));
+            let build = Implementation::Like(symbol.ends_with('*'), symbol.starts_with('!'));
             [Text, Char, Name]
                 .iter()
                 .map(|t| candidate(&[*t, Text], Type::Bool, build))
@@ -336,24 +353,24 @@ fn binary_operators(symbol: &str) -> Vec<Candidate> {
         "<@" => vec![candidate(
             &[Jsonb, Jsonb],
             Type::Bool,
-            Build::Swapped(Function::JsonbContains),
+            Implementation::Swapped(Function::JsonbContains),
         )],
         "?" => vec![one(&[Jsonb, Text], Type::Bool, Function::JsonbHasKey)],
-        "?|" => vec![one(&[Jsonb, TEXTS], Type::Bool, Function::JsonbHasAny)],
-        "?&" => vec![one(&[Jsonb, TEXTS], Type::Bool, Function::JsonbHasAll)],
-        "#-" => vec![one(&[Jsonb, TEXTS], Jsonb, Function::JsonbDeletePath)],
+        "?|" => vec![one(&[Jsonb, TEXT_ARRAY], Type::Bool, Function::JsonbHasAny)],
+        "?&" => vec![one(&[Jsonb, TEXT_ARRAY], Type::Bool, Function::JsonbHasAll)],
+        "#-" => vec![one(&[Jsonb, TEXT_ARRAY], Jsonb, Function::JsonbDeletePath)],
         "#>" | "#>>" => {
             let text = symbol == "#>>";
             [Json, Jsonb]
                 .iter()
                 .map(|ty| {
                     let result = if text { Text } else { *ty };
-                    one(&[*ty, TEXTS], result, Function::JsonPath(text, *ty))
+                    one(&[*ty, TEXT_ARRAY], result, Function::JsonPath(text, *ty))
                 })
                 .collect()
         }
         "~" | "~*" | "!~" | "!~*" => {
-            let build = Build::Matches(symbol.ends_with('*'), symbol.starts_with('!'));
+            let build = Implementation::RegexpMatch(symbol.ends_with('*'), symbol.starts_with('!'));
             [Text, Char, Name]
                 .iter()
                 .map(|t| candidate(&[*t, Text], Type::Bool, build))
@@ -364,7 +381,10 @@ fn binary_operators(symbol: &str) -> Vec<Candidate> {
 }
 
 /// The choice among candidates for arguments of these types. `Err(true)` means that several fit.
-pub(super) fn choose(candidates: &[Candidate], types: &[Type]) -> Result<Candidate, bool> {
+pub(super) fn resolve_overload(
+    candidates: &[Candidate],
+    types: &[Type],
+) -> Result<Candidate, bool> {
     let exact = |wanted: &[Type]| candidates.iter().find(|c| c.args == wanted).cloned();
     if let Some(found) = exact(types) {
         return Ok(found);
@@ -399,13 +419,13 @@ pub(super) fn choose(candidates: &[Candidate], types: &[Type]) -> Result<Candida
         return Ok(found);
     }
     keep_best(&mut left, |c| {
-        count(c, types, |want, have| have != Type::Unknown && want == have)
+        count_matches(c, types, |want, have| have != Type::Unknown && want == have)
     });
     if let Some(found) = only(&left) {
         return Ok(found);
     }
     keep_best(&mut left, |c| {
-        count(c, types, |want, have| {
+        count_matches(c, types, |want, have| {
             have != Type::Unknown
                 && (want == have || (is_preferred(want) && category(want) == category(have)))
         })
@@ -413,7 +433,7 @@ pub(super) fn choose(candidates: &[Candidate], types: &[Type]) -> Result<Candida
     if let Some(found) = only(&left) {
         return Ok(found);
     }
-    resolve_open(&mut left, types);
+    resolve_untyped(&mut left, types);
     if let Some(found) = only(&left) {
         return Ok(found);
     }
@@ -434,7 +454,7 @@ pub(super) fn choose(candidates: &[Candidate], types: &[Type]) -> Result<Candida
     Err(true)
 }
 
-fn count(c: &Candidate, types: &[Type], fits: impl Fn(Type, Type) -> bool) -> usize {
+fn count_matches(c: &Candidate, types: &[Type], fits: impl Fn(Type, Type) -> bool) -> usize {
     c.args
         .iter()
         .zip(types)
@@ -449,7 +469,7 @@ fn keep_best(left: &mut Vec<&Candidate>, score: impl Fn(&Candidate) -> usize) {
 
 /// Open arguments: strings if any candidate takes a string there, otherwise the category on which
 /// all candidates agree; and within it the preferred type.
-fn resolve_open(left: &mut Vec<&Candidate>, types: &[Type]) {
+fn resolve_untyped(left: &mut Vec<&Candidate>, types: &[Type]) {
     let mut wanted: Vec<Option<(Category, bool)>> = Vec::new();
     for (i, ty) in types.iter().enumerate() {
         if *ty != Type::Unknown {
@@ -486,7 +506,7 @@ fn resolve_open(left: &mut Vec<&Candidate>, types: &[Type]) {
     }
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// `left symbol right`, with the operator at byte `at`.
     pub(super) fn operator(
         &mut self,
@@ -495,14 +515,14 @@ impl Lowering<'_> {
         mut right: Typed,
         at: usize,
     ) -> Result<Typed, DbError> {
-        self.known_param(&mut left);
-        self.known_param(&mut right);
-        if let Some(special) = self.polymorphic(symbol, &left, &right, at)? {
+        self.resolve_param_type(&mut left);
+        self.resolve_param_type(&mut right);
+        if let Some(special) = self.polymorphic_operator(symbol, &left, &right, at)? {
             return Ok(special);
         }
         let candidates = binary_operators(symbol);
-        match choose(&candidates, &[left.ty, right.ty]) {
-            Ok(chosen) => self.build(&chosen, vec![left, right], at),
+        match resolve_overload(&candidates, &[left.ty, right.ty]) {
+            Ok(chosen) => self.build_call(&chosen, vec![left, right], at),
             Err(ambiguous) => {
                 let (a, b) = (self.type_name(left.ty), self.type_name(right.ty));
                 if ambiguous {
@@ -525,7 +545,7 @@ impl Lowering<'_> {
     }
 
     /// Operators over arrays and enumerations, and `||` of text with anything.
-    fn polymorphic(
+    fn polymorphic_operator(
         &mut self,
         symbol: &str,
         left: &Typed,
@@ -534,27 +554,27 @@ impl Lowering<'_> {
     ) -> Result<Option<Typed>, DbError> {
         let pair = [left.ty, right.ty];
         let array = pair.iter().find(|t| matches!(t, Type::Array(_))).copied();
-        let enumeration = pair.iter().find(|t| matches!(t, Type::Enum(_))).copied();
+        let enum_type = pair.iter().find(|t| matches!(t, Type::Enum(_))).copied();
         let both = |ty: Type, result, build| Candidate {
             args: vec![ty, ty],
             result,
-            build,
+            implementation: build,
         };
         let fits = |ty: Type| pair.iter().all(|t| *t == ty || *t == Type::Unknown);
-        if let Some(op) = comparison_of(symbol) {
-            for ty in array.into_iter().chain(enumeration) {
+        if let Some(op) = parse_comparison(symbol) {
+            for ty in array.into_iter().chain(enum_type) {
                 if fits(ty) {
-                    let chosen = both(ty, Type::Bool, Build::Compare(op));
+                    let chosen = both(ty, Type::Bool, Implementation::Compare(op));
                     return self
-                        .build(&chosen, vec![left.clone(), right.clone()], at)
+                        .build_call(&chosen, vec![left.clone(), right.clone()], at)
                         .map(Some);
                 }
             }
         }
         let array_function = match symbol {
-            "@>" => Some(Build::Pure(Function::ArrayContains)),
-            "<@" => Some(Build::Swapped(Function::ArrayContains)),
-            "&&" => Some(Build::Pure(Function::ArrayOverlaps)),
+            "@>" => Some(Implementation::Pure(Function::ArrayContains)),
+            "<@" => Some(Implementation::Swapped(Function::ArrayContains)),
+            "&&" => Some(Implementation::Pure(Function::ArrayOverlaps)),
             _ => None,
         };
         if let (Some(build), Some(ty)) = (array_function, array)
@@ -562,7 +582,7 @@ impl Lowering<'_> {
         {
             let chosen = both(ty, Type::Bool, build);
             return self
-                .build(&chosen, vec![left.clone(), right.clone()], at)
+                .build_call(&chosen, vec![left.clone(), right.clone()], at)
                 .map(Some);
         }
         if symbol == "||" {
@@ -575,7 +595,7 @@ impl Lowering<'_> {
         match chosen {
             Some(chosen) => {
                 let args = vec![left.clone(), right.clone()];
-                self.build(&chosen, args, at).map(Some)
+                self.build_call(&chosen, args, at).map(Some)
             }
             None => Ok(None),
         }
@@ -602,8 +622,8 @@ impl Lowering<'_> {
             } else {
                 ([*element, array], Function::ArrayPrepend)
             };
-            let chosen = candidate(&types, array, Build::Pure(function));
-            return self.build(&chosen, args(), at).map(Some);
+            let chosen = candidate(&types, array, Implementation::Pure(function));
+            return self.build_call(&chosen, args(), at).map(Some);
         }
         let string = |t: Type| category(t) == Category::String;
         let other = |t: Type| !string(t) && t != Type::Unknown;
@@ -620,10 +640,10 @@ impl Lowering<'_> {
         }
         let mut texts = Vec::with_capacity(2);
         for typed in args() {
-            let (ty, place) = (typed.ty, typed.at);
+            let (ty, offset) = (typed.ty, typed.at);
             match self.coerce(typed, Type::Text, Context::Explicit)? {
                 Some(text) => texts.push(text.expr),
-                None => return unsupported(format!("{} as text", ty.name()), place),
+                None => return unsupported(format!("{} as text", ty.name()), offset),
             }
         }
         Ok(Some(Typed::new(
@@ -637,7 +657,7 @@ impl Lowering<'_> {
     }
 
     /// The expression of a chosen candidate.
-    pub(super) fn build(
+    pub(super) fn build_call(
         &mut self,
         chosen: &Candidate,
         args: Vec<Typed>,
@@ -645,14 +665,14 @@ impl Lowering<'_> {
     ) -> Result<Typed, DbError> {
         let mut exprs = Vec::with_capacity(args.len());
         for (arg, ty) in args.into_iter().zip(&chosen.args) {
-            let place = arg.at;
+            let offset = arg.at;
             match self.coerce(arg, *ty, Context::Implicit)? {
                 Some(typed) => exprs.push(typed.expr),
-                None => return unsupported(format!("a conversion to {}", ty.name()), place),
+                None => return unsupported(format!("a conversion to {}", ty.name()), offset),
             }
         }
-        let expr = match chosen.build {
-            Build::Compare(op) => {
+        let expr = match chosen.implementation {
+            Implementation::Compare(op) => {
                 let by = self.comparison(chosen.args[0]);
                 let right = exprs.pop().unwrap_or(Expr::Param(0));
                 let left = exprs.pop().unwrap_or(Expr::Param(0));
@@ -662,20 +682,20 @@ impl Lowering<'_> {
                     sides: Box::new((left, right)),
                 }
             }
-            Build::Pure(function) => Expr::Call {
+            Implementation::Pure(function) => Expr::Call {
                 function,
                 args: exprs,
             },
-            Build::Swapped(function) => {
+            Implementation::Swapped(function) => {
                 exprs.reverse();
                 Expr::Call {
                     function,
                     args: exprs,
                 }
             }
-            Build::Like(fold, negated) => {
+            Implementation::Like(ignore_case, negated) => {
                 let like = Expr::Call {
-                    function: Function::Like(fold),
+                    function: Function::Like(ignore_case),
                     args: exprs,
                 };
                 if negated {
@@ -684,9 +704,9 @@ impl Lowering<'_> {
                     like
                 }
             }
-            Build::Matches(fold, negated) => {
+            Implementation::RegexpMatch(ignore_case, negated) => {
                 let matches = Expr::Call {
-                    function: Function::Matches { fold },
+                    function: Function::RegexpMatch { ignore_case },
                     args: exprs,
                 };
                 if negated {
@@ -695,11 +715,11 @@ impl Lowering<'_> {
                     matches
                 }
             }
-            Build::Host(function) => Expr::Host {
+            Implementation::Host(function) => Expr::Host {
                 function,
                 args: exprs,
             },
-            Build::Routine(id) => {
+            Implementation::Routine(id) => {
                 let (routine, types, args) = self.routine_call(id, &chosen.args, exprs, at)?;
                 if matches!(routine.returns, crate::plan::routine::Returns::Rows(_)) {
                     return unsupported("a set-returning function inside an expression", at);
@@ -710,7 +730,7 @@ impl Lowering<'_> {
                     args,
                 }
             }
-            Build::Refused => return unsupported("this function of these types", at),
+            Implementation::Unsupported => return unsupported("this function of these types", at),
         };
         Ok(Typed::new(expr, chosen.result, at))
     }

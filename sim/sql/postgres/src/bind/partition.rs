@@ -6,19 +6,19 @@ use rowlock_model::{DbError, Value};
 use sqlparser::ast;
 
 use super::access::NoHost;
-use super::from::name_place;
+use super::from::name_offset;
 use super::inherit::column_map;
-use super::names::{Level, Place};
+use super::names::{ExprContext, Level};
 use super::table::NewTable;
-use super::{Lowering, absent, error, ident, place, unsupported};
+use super::{Binder, error, ident, reject_if, start_offset, unsupported};
 use crate::plan::catalog::{Index, RelationId, Table};
 use crate::plan::ddl::{AlterTable, NewForeignKey};
 use crate::plan::expr::{Expr, Scope, eval};
-use crate::plan::partition::{Bound, Edge, PartitionKey, Partitioning, Strategy};
+use crate::plan::partition::{Bound, PartitionKey, Partitioning, RangeDatum, Strategy};
 use crate::plan::types::Type;
 use crate::plan::types::coerce::Context;
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// The columns and constraints that a new table inherits.
     pub(super) fn inherit(
         &mut self,
@@ -26,7 +26,7 @@ impl Lowering<'_> {
         parents: &[ast::ObjectName],
     ) -> Result<(), DbError> {
         for name in parents {
-            let at = name_place(name, self.begin);
+            let at = name_offset(name, self.begin);
             let parent = self.existing_table(name)?;
             if parent.partitioned.is_some() {
                 return Err(DbError::postgres(
@@ -63,7 +63,7 @@ impl Lowering<'_> {
                 .collect();
             for check in &parent.checks {
                 let mut check = check.clone();
-                moved(&mut check.expr, &map);
+                remap_columns(&mut check.expr, &map);
                 new.table.checks.push(check);
             }
             new.table.parents.push(parent.id);
@@ -77,7 +77,7 @@ impl Lowering<'_> {
         table: &Table,
         tree: &ast::Expr,
     ) -> Result<Partitioning, DbError> {
-        let at = place(tree, self.begin);
+        let at = start_offset(tree, self.begin);
         let ast::Expr::Function(function) = tree else {
             return unsupported("this PARTITION BY", at);
         };
@@ -110,10 +110,10 @@ impl Lowering<'_> {
                         "column \"{}\" named in partition key does not exist",
                         ident(name)
                     ),
-                    place(tree, at),
+                    start_offset(tree, at),
                 );
             }
-            let typed = self.over_row(table, "partition key expressions", tree)?;
+            let typed = self.row_expr(table, "partition key expressions", tree)?;
             let column = match typed.expr {
                 Expr::Column {
                     level: 0,
@@ -144,12 +144,12 @@ impl Lowering<'_> {
         }
         if strategy == Strategy::Hash {
             let several = keys.len() != 1;
-            absent(several, "PARTITION BY HASH of several keys", at)?;
+            reject_if(several, "PARTITION BY HASH of several keys", at)?;
             let known = matches!(
                 keys[0].ty,
                 Type::Int2 | Type::Int4 | Type::Int8 | Type::Text | Type::Varchar | Type::Uuid
             );
-            absent(!known, "PARTITION BY HASH of this type", at)?;
+            reject_if(!known, "PARTITION BY HASH of this type", at)?;
         }
         Ok(Partitioning { strategy, keys })
     }
@@ -194,7 +194,7 @@ impl Lowering<'_> {
         parent: &ast::ObjectName,
         bound: Option<&ast::ForValues>,
     ) -> Result<(), DbError> {
-        let at = name_place(parent, self.begin);
+        let at = name_offset(parent, self.begin);
         let parent = self.existing_table(parent)?;
         let name = &new.table.name;
         let schema = Some(&*new.table.schema);
@@ -204,7 +204,7 @@ impl Lowering<'_> {
                 format!("relation \"{name}\" already exists"),
             ));
         }
-        let bound = self.bound(&parent, &new.table.name.clone(), bound, at)?;
+        let bound = self.partition_bound(&parent, &new.table.name.clone(), bound, at)?;
         for column in parent.columns.iter().filter(|c| !c.dropped) {
             new.table.columns.push(column.clone());
         }
@@ -215,7 +215,7 @@ impl Lowering<'_> {
             .collect();
         for check in &parent.checks {
             let mut check = check.clone();
-            moved(&mut check.expr, &map);
+            remap_columns(&mut check.expr, &map);
             new.table.checks.push(check);
         }
         new.table.parents = vec![parent.id];
@@ -235,19 +235,24 @@ impl Lowering<'_> {
     }
 
     /// The index of a partition that belongs to one of the partitioned table.
-    pub(super) fn partition_index(&self, new: &mut NewTable, of: &Index, map: &[usize]) -> Index {
-        let mut index = of.clone();
-        index.parent = Some(of.id);
+    pub(super) fn partition_index(
+        &self,
+        new: &mut NewTable,
+        parent_def: &Index,
+        map: &[usize],
+    ) -> Index {
+        let mut index = parent_def.clone();
+        index.parent = Some(parent_def.id);
         index.id = RelationId(0);
         for key in &mut index.keys {
-            moved(&mut key.expr, map);
+            remap_columns(&mut key.expr, map);
             key.column = key.column.map(|c| map[c]);
         }
         for column in &mut index.include {
             *column = map[*column];
         }
         if let Some(predicate) = &mut index.predicate {
-            moved(predicate, map);
+            remap_columns(predicate, map);
         }
         let names: Vec<&str> = index
             .keys
@@ -260,7 +265,7 @@ impl Lowering<'_> {
             let suffix = if index.constraint { "key" } else { "idx" };
             format!("{}_{}_{suffix}", new.table.name, names.join("_"))
         };
-        index.name = self.free_name(new, &base).into();
+        index.name = self.choose_name(new, &base).into();
         index
     }
 
@@ -295,7 +300,7 @@ impl Lowering<'_> {
     }
 
     /// `FOR VALUES ..` of a partition that does not overlap another one.
-    fn bound(
+    fn partition_bound(
         &mut self,
         parent: &Table,
         partition: &str,
@@ -338,8 +343,8 @@ impl Lowering<'_> {
                 Bound::List(values)
             }
             (Some(ast::ForValues::From { from, to }), Strategy::Range) => {
-                let from = self.edges(partitioning, from, "FROM", at)?;
-                let to = self.edges(partitioning, to, "TO", at)?;
+                let from = self.range_bounds(partitioning, from, "FROM", at)?;
+                let to = self.range_bounds(partitioning, to, "TO", at)?;
                 Bound::Range { from, to }
             }
             (Some(_), strategy) => {
@@ -393,13 +398,13 @@ impl Lowering<'_> {
         Ok(bound)
     }
 
-    fn edges(
+    fn range_bounds(
         &mut self,
         partitioning: &Partitioning,
         list: &[ast::PartitionBoundValue],
         which: &str,
         at: usize,
-    ) -> Result<Vec<Edge>, DbError> {
+    ) -> Result<Vec<RangeDatum>, DbError> {
         if list.len() != partitioning.keys.len() {
             return error(
                 "42P16",
@@ -410,14 +415,14 @@ impl Lowering<'_> {
         let mut edges = Vec::with_capacity(list.len());
         for (value, key) in list.iter().zip(&partitioning.keys) {
             edges.push(match value {
-                ast::PartitionBoundValue::MinValue => Edge::Min,
-                ast::PartitionBoundValue::MaxValue => Edge::Max,
+                ast::PartitionBoundValue::MinValue => RangeDatum::Min,
+                ast::PartitionBoundValue::MaxValue => RangeDatum::Max,
                 ast::PartitionBoundValue::Expr(tree) => {
                     let value = self.bound_value(key, tree)?;
                     if value.is_null() {
                         return error("42P16", "cannot specify NULL in range bound", at);
                     }
-                    Edge::Value(value)
+                    RangeDatum::Value(value)
                 }
             });
         }
@@ -425,8 +430,8 @@ impl Lowering<'_> {
     }
 
     fn bound_value(&mut self, key: &PartitionKey, tree: &ast::Expr) -> Result<Value, DbError> {
-        let at = place(tree, self.begin);
-        let typed = self.in_level(Level::new(Place::Clause("partition bound")), |this| {
+        let at = start_offset(tree, self.begin);
+        let typed = self.in_level(Level::new(ExprContext::Clause("partition bound")), |this| {
             this.expr(tree)
         })?;
         let Some(typed) = self.coerce(typed, key.ty, Context::Assignment)? else {
@@ -450,7 +455,7 @@ impl Lowering<'_> {
         partition: &ast::ObjectName,
         bound: &ast::ForValues,
     ) -> Result<AlterTable, DbError> {
-        let at = name_place(partition, self.begin);
+        let at = name_offset(partition, self.begin);
         let table = self.existing_table(partition)?;
         if parent.partitioned.is_none() {
             return Err(DbError::postgres(
@@ -524,12 +529,12 @@ impl Lowering<'_> {
         if parent.triggers.iter().any(|t| t.each_row) {
             return unsupported("row triggers on partitioned tables", at);
         }
-        let bound = self.bound(parent, &table.name, Some(bound), at)?;
+        let bound = self.partition_bound(parent, &table.name, Some(bound), at)?;
         let map = match column_map(parent, &table) {
             Some(map) => map.to_vec(),
             None => (0..parent.columns.len()).collect(),
         };
-        let mut new = NewTable::of(Table::clone(&table));
+        let mut new = NewTable::new(Table::clone(&table));
         // Each index of the parent needs one here; one that is the same already will do.
         let mut taken: Vec<RelationId> = Vec::new();
         let mut indexes = Vec::new();
@@ -602,7 +607,7 @@ impl Lowering<'_> {
 }
 
 /// An expression over a table's row, read over a row of other columns.
-pub(super) fn moved(expr: &mut Expr, map: &[usize]) {
+pub(super) fn remap_columns(expr: &mut Expr, map: &[usize]) {
     crate::plan::walk::expr(expr, 0, &mut |e, depth| {
         if let Expr::Column { level, column, .. } = e
             && *level == depth

@@ -5,19 +5,19 @@
 //! `ORDER BY`. A sub-query that has a `LIMIT`, an order or locks of its own stays what it is, and all of its
 //! rows are locked.
 
-use super::Lowering;
-use super::names::lifted;
+use super::Binder;
+use super::names::shift_levels;
 use super::select::conjuncts;
-use crate::parse::locks::Lock;
+use crate::parse::locks::LockingClause;
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::{Access, Body, Conjunct, Distinct, From, Query, RangeEntry, RangeKind};
 use crate::plan::walk;
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// Takes the tables of simple sub-queries into the innermost level, whose expressions these are.
     pub(super) fn pull_up(
         &mut self,
-        clauses: &[Lock],
+        clauses: &[LockingClause],
         from: &mut Option<From>,
         filter: &mut Vec<Conjunct>,
         exprs: &mut [Expr],
@@ -28,17 +28,17 @@ impl Lowering<'_> {
             return;
         }
         for (at, entry) in range.iter_mut().enumerate() {
-            let is_meant = clauses.iter().any(|clause| {
+            let is_locked = clauses.iter().any(|clause| {
                 clause.of.is_empty() || clause.of.iter().any(|(name, _)| **name == *entry.alias)
             });
-            if !is_meant || nullable.contains(&at) {
+            if !is_locked || nullable.contains(&at) {
                 continue;
             }
-            let Some(Parts {
+            let Some(SimpleSubquery {
                 table,
                 conditions,
                 targets,
-            }) = parts(entry, at)
+            }) = decompose(entry, at)
             else {
                 continue;
             };
@@ -49,23 +49,23 @@ impl Lowering<'_> {
                 ..table
             };
             for expr in exprs.iter_mut() {
-                replace(expr, at, &targets);
+                substitute_targets(expr, at, &targets);
             }
             let mut all: Vec<Expr> = filter.drain(..).map(|c| c.expr).collect();
             for expr in &mut all {
-                replace(expr, at, &targets);
+                substitute_targets(expr, at, &targets);
             }
             all.extend(conditions);
             *filter = conjuncts(Expr::And(all));
             if let Some(from) = from {
-                replace_in_joins(from, at, &targets);
+                substitute_in_joins(from, at, &targets);
             }
         }
     }
 }
 
 /// What a simple sub-query consists of, as parts of the query around it.
-struct Parts {
+struct SimpleSubquery {
     table: RangeEntry,
     conditions: Vec<Expr>,
     /// What its columns are.
@@ -73,7 +73,7 @@ struct Parts {
 }
 
 /// Takes the sub-query at a place of the range table apart, if it is a simple one of one table.
-fn parts(entry: &RangeEntry, at: usize) -> Option<Parts> {
+fn decompose(entry: &RangeEntry, at: usize) -> Option<SimpleSubquery> {
     let RangeKind::Subquery(query) = &entry.kind else {
         return None;
     };
@@ -106,15 +106,19 @@ fn parts(entry: &RangeEntry, at: usize) -> Option<Parts> {
         return None;
     }
     let conditions = select.source.filter.iter().map(|c| &c.expr);
-    Some(Parts {
+    Some(SimpleSubquery {
         table: table.clone(),
-        conditions: conditions.map(|expr| outside(expr, at)).collect(),
-        targets: select.targets.iter().map(|t| outside(t, at)).collect(),
+        conditions: conditions.map(|expr| to_outer_level(expr, at)).collect(),
+        targets: select
+            .targets
+            .iter()
+            .map(|t| to_outer_level(t, at))
+            .collect(),
     })
 }
 
 /// An expression of the sub-query as one of the query around it, where its table is entry `at`.
-fn outside(expr: &Expr, at: usize) -> Expr {
+fn to_outer_level(expr: &Expr, at: usize) -> Expr {
     let mut expr = expr.clone();
     walk::expr(&mut expr, 0, &mut |e, depth| {
         if let Expr::Column { level, entry, .. } | Expr::System { level, entry, .. } = e {
@@ -130,7 +134,7 @@ fn outside(expr: &Expr, at: usize) -> Expr {
 }
 
 /// Puts the expressions of a sub-query in place of its columns.
-fn replace(expr: &mut Expr, at: usize, targets: &[Expr]) {
+fn substitute_targets(expr: &mut Expr, at: usize, targets: &[Expr]) {
     walk::expr(expr, 0, &mut |e, depth| {
         if let Expr::Column {
             level,
@@ -140,24 +144,24 @@ fn replace(expr: &mut Expr, at: usize, targets: &[Expr]) {
             && *level == depth
             && *entry as usize == at
         {
-            *e = lifted(&targets[*column as usize], depth);
+            *e = shift_levels(&targets[*column as usize], depth);
             return false;
         }
         true
     });
 }
 
-fn replace_in_joins(from: &mut From, at: usize, targets: &[Expr]) {
+fn substitute_in_joins(from: &mut From, at: usize, targets: &[Expr]) {
     if let From::Join {
         left, right, on, ..
     } = from
     {
         let mut all: Vec<Expr> = on.drain(..).map(|c| c.expr).collect();
         for expr in &mut all {
-            replace(expr, at, targets);
+            substitute_targets(expr, at, targets);
         }
         *on = conjuncts(Expr::And(all));
-        replace_in_joins(left, at, targets);
-        replace_in_joins(right, at, targets);
+        substitute_in_joins(left, at, targets);
+        substitute_in_joins(right, at, targets);
     }
 }

@@ -7,34 +7,34 @@ use rowlock_model::DbError;
 use sqlparser::ast;
 use sqlparser::ast::{SetExpr, SetOperator, SetQuantifier, visit_relations};
 
-use super::names::{Level, Place};
+use super::names::{ExprContext, Level};
 use super::{
-    CteList, CteSource, Lowered, Lowering, Typed, VisibleCte, absent, error, ident, place,
-    unsupported,
+    Binder, BoundStatement, CteList, CteSource, Typed, VisibleCte, error, ident, reject_if,
+    start_offset, unsupported,
 };
 use crate::parse::control::TableLockMode;
-use crate::parse::locks::{self, Lock};
+use crate::parse::locks::{self, LockingClause};
 use crate::plan::PlanKind;
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::{
     Body, Cte, CteBody, OutputColumn, Query, RangeKind, RowLock, Select, SetOp, SortKey,
 };
 use crate::plan::types::coerce::{Context, common_type};
-use crate::plan::types::{Declared, Type};
+use crate::plan::types::{DeclaredType, Type};
 use crate::plan::walk;
 
 /// The parts of a query around its body.
-pub(super) struct Tail<'a> {
+pub(super) struct QueryTail<'a> {
     pub(super) order: &'a [ast::OrderByExpr],
     limit: Option<&'a ast::Expr>,
     with_ties: bool,
     offset: Option<&'a ast::Expr>,
-    pub(super) locks: Vec<Lock>,
+    pub(super) locks: Vec<LockingClause>,
 }
 
-impl Tail<'_> {
-    fn none() -> Tail<'static> {
-        Tail {
+impl QueryTail<'_> {
+    fn none() -> QueryTail<'static> {
+        QueryTail {
             order: &[],
             limit: None,
             with_ties: false,
@@ -45,7 +45,7 @@ impl Tail<'_> {
 }
 
 /// Takes a query apart, refusing what is not modelled.
-fn read_tail(query: &ast::Query, at: usize) -> Result<Tail<'_>, DbError> {
+fn parse_tail(query: &ast::Query, at: usize) -> Result<QueryTail<'_>, DbError> {
     let ast::Query {
         with: _,
         body: _,
@@ -58,13 +58,13 @@ fn read_tail(query: &ast::Query, at: usize) -> Result<Tail<'_>, DbError> {
         format_clause,
         pipe_operators,
     } = query;
-    absent(for_clause.is_some(), "FOR XML and its like", at)?;
-    absent(settings.is_some(), "SETTINGS", at)?;
-    absent(format_clause.is_some(), "FORMAT", at)?;
-    absent(!pipe_operators.is_empty(), "pipe operators", at)?;
-    let mut tail = Tail::none();
+    reject_if(for_clause.is_some(), "FOR XML and its like", at)?;
+    reject_if(settings.is_some(), "SETTINGS", at)?;
+    reject_if(format_clause.is_some(), "FORMAT", at)?;
+    reject_if(!pipe_operators.is_empty(), "pipe operators", at)?;
+    let mut tail = QueryTail::none();
     if let Some(ast::OrderBy { kind, interpolate }) = order_by {
-        absent(interpolate.is_some(), "INTERPOLATE", at)?;
+        reject_if(interpolate.is_some(), "INTERPOLATE", at)?;
         match kind {
             ast::OrderByKind::Expressions(list) => tail.order = list,
             ast::OrderByKind::All(_) => return unsupported("ORDER BY ALL", at),
@@ -77,7 +77,7 @@ fn read_tail(query: &ast::Query, at: usize) -> Result<Tail<'_>, DbError> {
             offset,
             limit_by,
         }) => {
-            absent(!limit_by.is_empty(), "LIMIT BY", at)?;
+            reject_if(!limit_by.is_empty(), "LIMIT BY", at)?;
             tail.limit = limit.as_ref();
             tail.offset = offset.as_ref().map(|o| &o.value);
         }
@@ -91,13 +91,13 @@ fn read_tail(query: &ast::Query, at: usize) -> Result<Tail<'_>, DbError> {
         quantity,
     }) = fetch
     {
-        absent(*percent, "FETCH .. PERCENT", at)?;
-        absent(quantity.is_none(), "FETCH without a number", at)?;
+        reject_if(*percent, "FETCH .. PERCENT", at)?;
+        reject_if(quantity.is_none(), "FETCH without a number", at)?;
         tail.with_ties = *with_ties;
         tail.limit = quantity.as_ref();
     }
     for clause in lock_clauses {
-        match locks::read_back(clause) {
+        match locks::decode(clause) {
             Some(lock) => tail.locks.push(lock),
             None => return unsupported("this lock clause", at),
         }
@@ -105,31 +105,31 @@ fn read_tail(query: &ast::Query, at: usize) -> Result<Tail<'_>, DbError> {
     Ok(tail)
 }
 
-impl<'c> Lowering<'c> {
+impl<'c> Binder<'c> {
     /// A query. `expected` are types for literals without one in the select list.
     pub(super) fn query(
         &mut self,
         query: &ast::Query,
-        expected: &[Declared],
+        expected: &[DeclaredType],
     ) -> Result<Query, DbError> {
-        self.query_keeping(query, expected, false)
+        self.query_with_untyped(query, expected, false)
     }
 
     /// As [`query`](Self::query); with `open`, literals without a type keep none.
-    fn query_keeping(
+    fn query_with_untyped(
         &mut self,
         query: &ast::Query,
-        expected: &[Declared],
-        open: bool,
+        expected: &[DeclaredType],
+        keep_untyped: bool,
     ) -> Result<Query, DbError> {
-        let at = place(query, self.begin);
-        let tail = read_tail(query, at)?;
+        let at = start_offset(query, self.begin);
+        let tail = parse_tail(query, at)?;
         self.with_ctes(|this| {
-            this.in_level(Level::new(Place::Targets), |this| {
+            this.in_level(Level::new(ExprContext::Targets), |this| {
                 let with = this.ctes(query.with.as_ref(), query)?;
-                let mut lowered = this.body(&query.body, &tail, expected, open)?;
-                lowered.with = with;
-                Ok(lowered)
+                let mut bound = this.body(&query.body, &tail, expected, keep_untyped)?;
+                bound.with = with;
+                Ok(bound)
             })
         })
     }
@@ -138,18 +138,18 @@ impl<'c> Lowering<'c> {
     fn body(
         &mut self,
         body: &SetExpr,
-        tail: &Tail<'_>,
-        expected: &[Declared],
-        open: bool,
+        tail: &QueryTail<'_>,
+        expected: &[DeclaredType],
+        keep_untyped: bool,
     ) -> Result<Query, DbError> {
         let mut query = match body {
-            SetExpr::Select(select) => self.select(select, tail, expected, open)?,
+            SetExpr::Select(select) => self.select(select, tail, expected, keep_untyped)?,
             SetExpr::Query(inner) => {
                 // Parentheses: the clauses around them apply to the result.
-                let inner = self.query_keeping(inner, expected, open)?;
-                self.parenthesised(inner, tail)?
+                let inner = self.query_with_untyped(inner, expected, keep_untyped)?;
+                self.parenthesized(inner, tail)?
             }
-            SetExpr::Values(values) => self.values(values, tail, expected, open)?,
+            SetExpr::Values(values) => self.values(values, tail, expected, keep_untyped)?,
             SetExpr::SetOperation {
                 left,
                 op,
@@ -169,13 +169,14 @@ impl<'c> Lowering<'c> {
     }
 
     /// `LIMIT` and `OFFSET`.
-    fn limits(&mut self, query: &mut Query, tail: &Tail<'_>) -> Result<(), DbError> {
-        for (tree, what, slot) in [
+    fn limits(&mut self, query: &mut Query, tail: &QueryTail<'_>) -> Result<(), DbError> {
+        for (tree, clause_name, slot) in [
             (tail.limit, "LIMIT", &mut query.limit),
             (tail.offset, "OFFSET", &mut query.offset),
         ] {
             let Some(tree) = tree else { continue };
-            let typed = self.at_place(Place::Clause(what), |this| this.expr(tree))?;
+            let typed =
+                self.in_context(ExprContext::Clause(clause_name), |this| this.expr(tree))?;
             let at = typed.at;
             // Rows are counted in bigint; other numbers are converted as on assignment.
             let ty = typed.ty;
@@ -183,7 +184,7 @@ impl<'c> Lowering<'c> {
                 return error(
                     "42804",
                     format!(
-                        "argument of {what} must be type bigint, not type {}",
+                        "argument of {clause_name} must be type bigint, not type {}",
                         self.type_name(ty)
                     ),
                     at,
@@ -192,7 +193,7 @@ impl<'c> Lowering<'c> {
             if walk::entries_used(&typed.expr) != 0 {
                 return error(
                     "42P10",
-                    format!("argument of {what} must not contain variables"),
+                    format!("argument of {clause_name} must not contain variables"),
                     at,
                 );
             }
@@ -210,7 +211,7 @@ impl<'c> Lowering<'c> {
     }
 
     /// `(query) ORDER BY ..`: the query itself if nothing follows it.
-    fn parenthesised(&mut self, inner: Query, tail: &Tail<'_>) -> Result<Query, DbError> {
+    fn parenthesized(&mut self, inner: Query, tail: &QueryTail<'_>) -> Result<Query, DbError> {
         let columns = inner.columns.clone();
         if !tail.locks.is_empty() {
             return unsupported("a row lock on a query in parentheses", self.begin);
@@ -222,7 +223,7 @@ impl<'c> Lowering<'c> {
             columns.clone(),
             self.begin,
         );
-        let declared = columns.iter().map(|c| Declared::from(c.ty)).collect();
+        let declared = columns.iter().map(|c| DeclaredType::from(c.ty)).collect();
         let level = self.level();
         level.names = level.add(entry, declared);
         let names = level.names.columns.clone();
@@ -230,8 +231,8 @@ impl<'c> Lowering<'c> {
             range: std::mem::take(&mut level.range),
             from: Some(crate::plan::query::From::Entry(0)),
             filter: Vec::new(),
-            ways: None,
-            rerun: None,
+            access_paths: None,
+            rescan: None,
         };
         let sort = self.sort_by_columns(tail.order, &columns)?;
         Ok(Query {
@@ -256,47 +257,47 @@ impl<'c> Lowering<'c> {
     fn values(
         &mut self,
         values: &ast::Values,
-        tail: &Tail<'_>,
-        expected: &[Declared],
-        open: bool,
+        tail: &QueryTail<'_>,
+        expected: &[DeclaredType],
+        keep_untyped: bool,
     ) -> Result<Query, DbError> {
         let ast::Values {
             explicit_row,
             value_keyword,
             rows,
         } = values;
-        absent(*explicit_row || *value_keyword, "VALUES ROW", self.begin)?;
-        let mut lowered: Vec<Vec<Typed>> = Vec::with_capacity(rows.len());
+        reject_if(*explicit_row || *value_keyword, "VALUES ROW", self.begin)?;
+        let mut bound: Vec<Vec<Typed>> = Vec::with_capacity(rows.len());
         for row in rows {
             let mut typed = Vec::with_capacity(row.content.len());
             for tree in &row.content {
-                typed.push(self.at_place(Place::Clause("VALUES"), |this| this.expr(tree))?);
+                typed.push(self.in_context(ExprContext::Clause("VALUES"), |this| this.expr(tree))?);
             }
-            if lowered
+            if bound
                 .first()
                 .is_some_and(|first| first.len() != typed.len())
             {
                 let at = typed.first().map_or(self.begin, |t| t.at);
                 return error("42601", "VALUES lists must all be the same length", at);
             }
-            lowered.push(typed);
+            bound.push(typed);
         }
         if !tail.locks.is_empty() {
             return Err(DbError::postgres(
                 "0A000",
                 format!(
                     "{} cannot be applied to VALUES",
-                    locks::name_of(tail.locks[0].strength)
+                    locks::clause_name(tail.locks[0].strength)
                 ),
             ));
         }
-        let width = lowered.first().map_or(0, Vec::len);
+        let width = bound.first().map_or(0, Vec::len);
         let mut columns = Vec::with_capacity(width);
         for i in 0..width {
-            let mut column: Vec<Typed> = lowered.iter().map(|row| row[i].clone()).collect();
-            let all_open = column.iter().all(Typed::is_open);
+            let mut column: Vec<Typed> = bound.iter().map(|row| row[i].clone()).collect();
+            let all_untyped = column.iter().all(Typed::is_untyped);
             let ty = match expected.get(i) {
-                Some(declared) if all_open => {
+                Some(declared) if all_untyped => {
                     for typed in &mut column {
                         let plain = typed.clone();
                         *typed = self
@@ -305,14 +306,14 @@ impl<'c> Lowering<'c> {
                     }
                     declared.ty
                 }
-                _ if all_open && open => Type::Unknown,
+                _ if all_untyped && keep_untyped => Type::Unknown,
                 _ => {
                     let (unified, ty) = self.unify(column, "VALUES")?;
                     column = unified;
                     ty
                 }
             };
-            for (row, typed) in lowered.iter_mut().zip(column) {
+            for (row, typed) in bound.iter_mut().zip(column) {
                 row[i] = typed;
             }
             columns.push(OutputColumn {
@@ -324,7 +325,7 @@ impl<'c> Lowering<'c> {
         Ok(Query {
             with: Vec::new(),
             body: Body::Values(
-                lowered
+                bound
                     .into_iter()
                     .map(|row| row.into_iter().map(|t| t.expr).collect())
                     .collect(),
@@ -344,7 +345,7 @@ impl<'c> Lowering<'c> {
         op: SetOperator,
         quantifier: SetQuantifier,
         right: &SetExpr,
-        tail: &Tail<'_>,
+        tail: &QueryTail<'_>,
     ) -> Result<Query, DbError> {
         let (op, name) = match op {
             SetOperator::Union => (SetOp::Union, "UNION"),
@@ -362,7 +363,7 @@ impl<'c> Lowering<'c> {
                 "0A000",
                 format!(
                     "{} is not allowed with UNION/INTERSECT/EXCEPT",
-                    locks::name_of(lock.strength)
+                    locks::clause_name(lock.strength)
                 ),
             ));
         }
@@ -372,7 +373,7 @@ impl<'c> Lowering<'c> {
             return error(
                 "42601",
                 format!("each {name} query must have the same number of columns"),
-                column_place(right, 0).unwrap_or(self.begin),
+                column_offset(right, 0).unwrap_or(self.begin),
             );
         }
         for i in 0..left_query.columns.len() {
@@ -387,12 +388,12 @@ impl<'c> Lowering<'c> {
                             self.type_name(a),
                             self.type_name(b)
                         ),
-                        column_place(right, i).unwrap_or(self.begin),
+                        column_offset(right, i).unwrap_or(self.begin),
                     );
                 }
             };
             for (query, arm) in [(&mut left_query, left), (&mut right_query, right)] {
-                let at = column_place(arm, i).unwrap_or(self.begin);
+                let at = column_offset(arm, i).unwrap_or(self.begin);
                 convert_column(query, i, ty.into(), at, self)?;
             }
         }
@@ -418,20 +419,20 @@ impl<'c> Lowering<'c> {
     /// An arm of a set operation, in its own level; literals without a type keep none.
     fn arm(&mut self, arm: &SetExpr) -> Result<Query, DbError> {
         if let SetExpr::Query(query) = arm {
-            let tail = read_tail(query, place(&**query, self.begin))?;
+            let tail = parse_tail(query, start_offset(&**query, self.begin))?;
             if let Some(lock) = tail.locks.first() {
                 return Err(DbError::postgres(
                     "0A000",
                     format!(
                         "{} is not allowed with UNION/INTERSECT/EXCEPT",
-                        locks::name_of(lock.strength)
+                        locks::clause_name(lock.strength)
                     ),
                 ));
             }
-            return self.query_keeping(query, &[], true);
+            return self.query_with_untyped(query, &[], true);
         }
-        self.in_level(Level::new(Place::Targets), |this| {
-            this.body(arm, &Tail::none(), &[], true)
+        self.in_level(Level::new(ExprContext::Targets), |this| {
+            this.body(arm, &QueryTail::none(), &[], true)
         })
     }
 
@@ -448,8 +449,8 @@ impl<'c> Lowering<'c> {
                 options,
                 with_fill,
             } = key;
-            let at = place(expr, self.begin);
-            absent(with_fill.is_some(), "WITH FILL", at)?;
+            let at = start_offset(expr, self.begin);
+            reject_if(with_fill.is_some(), "WITH FILL", at)?;
             let target = match expr {
                 ast::Expr::Identifier(name) => {
                     let name = ident(name);
@@ -460,7 +461,7 @@ impl<'c> Lowering<'c> {
                         }
                     }
                 }
-                other => match self.position(other, columns.len(), "ORDER BY")? {
+                other => match self.column_position(other, columns.len(), "ORDER BY")? {
                     Some(i) => i,
                     None => {
                         return error(
@@ -477,28 +478,36 @@ impl<'c> Lowering<'c> {
     }
 
     /// A number in `ORDER BY` or `GROUP BY` is the position of a column.
-    pub(super) fn position(
+    pub(super) fn column_position(
         &self,
         tree: &ast::Expr,
         columns: usize,
-        what: &str,
+        clause_name: &str,
     ) -> Result<Option<usize>, DbError> {
         let ast::Expr::Value(value) = tree else {
             return Ok(None);
         };
-        let at = place(tree, self.begin);
+        let at = start_offset(tree, self.begin);
         match &value.value {
             ast::Value::Number(text, false) => match text.parse::<usize>() {
                 Ok(n) if (1..=columns).contains(&n) => Ok(Some(n - 1)),
                 Ok(_) => error(
                     "42P10",
-                    format!("{what} position {text} is not in select list"),
+                    format!("{clause_name} position {text} is not in select list"),
                     at,
                 ),
-                Err(_) => error("42601", format!("non-integer constant in {what}"), at),
+                Err(_) => error(
+                    "42601",
+                    format!("non-integer constant in {clause_name}"),
+                    at,
+                ),
             },
             ast::Value::Placeholder(_) => Ok(None),
-            _ => error("42601", format!("non-integer constant in {what}"), at),
+            _ => error(
+                "42601",
+                format!("non-integer constant in {clause_name}"),
+                at,
+            ),
         }
     }
 
@@ -549,8 +558,8 @@ impl<'c> Lowering<'c> {
             closing_paren_token: _,
         } = cte;
         let at = crate::parse::tokens::start_of(alias.name.span);
-        absent(from.is_some(), "FROM in WITH", at)?;
-        absent(alias.at.is_some(), "AT in an alias", at)?;
+        reject_if(from.is_some(), "FROM in WITH", at)?;
+        reject_if(alias.at.is_some(), "AT in an alias", at)?;
         if let SetExpr::Insert(tree) | SetExpr::Update(tree) | SetExpr::Delete(tree) = &*query.body
         {
             if self.levels.len() > 1 {
@@ -562,22 +571,22 @@ impl<'c> Lowering<'c> {
             }
             return self.write_cte(name, tree, query, alias).map(Some);
         }
-        if recursive && mentions(query, name) > 0 {
+        if recursive && count_references(query, name) > 0 {
             return self.recursive_cte(name, query, alias).map(Some);
         }
         // Seen once and free of side effects: the server puts it in place of the reference.
-        let lowered = self.query(query, &[])?;
-        if walk::outermost(&lowered) > 0 {
+        let bound = self.query(query, &[])?;
+        if walk::max_outer_level(&bound) > 0 {
             return unsupported("a common table expression that reads an outer query", at);
         }
-        let plain = is_plain(&lowered);
-        let uses = mentions(whole, name);
+        let plain = is_inlinable(&bound);
+        let uses = count_references(whole, name);
         let inline = match materialized {
             Some(ast::CteAsMaterialized::Materialized) => false,
             Some(ast::CteAsMaterialized::NotMaterialized) => plain,
             None => plain && uses <= 1,
         };
-        let columns = renamed(&lowered.columns, alias, at)?;
+        let columns = apply_column_aliases(&bound.columns, alias, at)?;
         if inline {
             self.ctes.push(VisibleCte {
                 name: name.into(),
@@ -594,12 +603,12 @@ impl<'c> Lowering<'c> {
         self.ctes.push(VisibleCte {
             name: name.into(),
             columns: columns.clone(),
-            source: CteSource::Once(id),
+            source: CteSource::Materialized(id),
         });
         Ok(Some(Cte {
             id,
             name: name.into(),
-            body: CteBody::Query(Box::new(lowered)),
+            body: CteBody::Query(Box::new(bound)),
             columns,
         }))
     }
@@ -613,19 +622,19 @@ impl<'c> Lowering<'c> {
     ) -> Result<Cte, DbError> {
         let at = crate::parse::tokens::start_of(alias.name.span);
         let (write, columns) = self.with_ctes(|this| {
-            let inner = this.in_level(Level::new(Place::Targets), |this| {
+            let inner = this.in_level(Level::new(ExprContext::Targets), |this| {
                 this.ctes(query.with.as_ref(), query)
             })?;
-            absent(!inner.is_empty(), "WITH inside a data-modifying WITH", at)?;
+            reject_if(!inner.is_empty(), "WITH inside a data-modifying WITH", at)?;
             let (write, columns, _) = this.write(tree, Vec::new())?;
             Ok((write, columns))
         })?;
-        let columns = renamed(&columns, alias, at)?;
+        let columns = apply_column_aliases(&columns, alias, at)?;
         let id = self.next_cte();
         self.ctes.push(VisibleCte {
             name: name.into(),
             columns: columns.clone(),
-            source: CteSource::Once(id),
+            source: CteSource::Materialized(id),
         });
         Ok(Cte {
             id,
@@ -657,25 +666,25 @@ impl<'c> Lowering<'c> {
                 at,
             );
         };
-        let tail = read_tail(query, at)?;
+        let tail = parse_tail(query, at)?;
         let plain = query.with.is_none()
             && tail.order.is_empty()
             && tail.limit.is_none()
             && tail.offset.is_none()
             && tail.locks.is_empty();
-        absent(!plain, "clauses around a recursive query", at)?;
+        reject_if(!plain, "clauses around a recursive query", at)?;
         let mut first = self.arm(left)?;
         for i in 0..first.columns.len() {
             if first.columns[i].ty == Type::Unknown {
                 convert_column(&mut first, i, Type::Text.into(), at, self)?;
             }
         }
-        let columns = renamed(&first.columns, alias, at)?;
+        let columns = apply_column_aliases(&first.columns, alias, at)?;
         let id = self.next_cte();
         self.ctes.push(VisibleCte {
             name: name.into(),
             columns: columns.clone(),
-            source: CteSource::Once(id),
+            source: CteSource::Materialized(id),
         });
         let mut next = self.arm(right)?;
         if next.columns.len() != columns.len() {
@@ -691,7 +700,7 @@ impl<'c> Lowering<'c> {
             // length, of which nothing is known here.
             if ty != column.ty && common_type(&[column.ty, ty]) == Ok(column.ty) {
                 let has_length = column.ty == Type::Varchar && ty != Type::Unknown;
-                absent(
+                reject_if(
                     has_length,
                     "a recursive query over varchar and another type",
                     at,
@@ -726,7 +735,7 @@ impl<'c> Lowering<'c> {
     pub(super) fn write_with_ctes(
         &mut self,
         query: &ast::Query,
-    ) -> Result<Option<Lowered>, DbError> {
+    ) -> Result<Option<BoundStatement>, DbError> {
         let (SetExpr::Insert(tree)
         | SetExpr::Update(tree)
         | SetExpr::Delete(tree)
@@ -734,19 +743,19 @@ impl<'c> Lowering<'c> {
         else {
             return Ok(None);
         };
-        let tail = read_tail(query, self.begin)?;
+        let tail = parse_tail(query, self.begin)?;
         let bare = tail.order.is_empty()
             && tail.limit.is_none()
             && tail.offset.is_none()
             && tail.locks.is_empty();
-        absent(
+        reject_if(
             !bare,
             "clauses after a data-modifying statement",
             self.begin,
         )?;
         self.with_ctes(|this| {
             // The level of the statement itself, which its WITH stands in.
-            let with = this.in_level(Level::new(Place::Targets), |this| {
+            let with = this.in_level(Level::new(ExprContext::Targets), |this| {
                 this.ctes(query.with.as_ref(), query)
             })?;
             let (write, columns, tag) = this.write(tree, with)?;
@@ -757,12 +766,12 @@ impl<'c> Lowering<'c> {
     /// Resolves the lock clauses of a `SELECT` whose level is the innermost.
     pub(super) fn row_locks(
         &mut self,
-        clauses: &[Lock],
+        clauses: &[LockingClause],
         nullable: &[usize],
     ) -> Result<Vec<RowLock>, DbError> {
         let mut found: Vec<RowLock> = Vec::new();
         for clause in clauses {
-            let what = locks::name_of(clause.strength);
+            let clause_name = locks::clause_name(clause.strength);
             let entries: Vec<usize> = if clause.of.is_empty() {
                 (0..self.level().range.len()).collect()
             } else {
@@ -776,7 +785,7 @@ impl<'c> Lowering<'c> {
                             return error(
                                 "42P01",
                                 format!(
-                                    "relation \"{name}\" in {what} clause not found in FROM clause"
+                                    "relation \"{name}\" in {clause_name} clause not found in FROM clause"
                                 ),
                                 *at,
                             );
@@ -795,23 +804,27 @@ impl<'c> Lowering<'c> {
 
     fn row_lock(
         &mut self,
-        clause: &Lock,
+        clause: &LockingClause,
         entry: usize,
         nullable: &[usize],
         found: &mut Vec<RowLock>,
     ) -> Result<(), DbError> {
-        let what = locks::name_of(clause.strength);
+        let clause_name = locks::clause_name(clause.strength);
         let named = clause
             .of
             .iter()
             .find(|(name, _)| **name == *self.level().range[entry].alias);
         let at = named.map(|(_, at)| *at);
-        let refuse = |kind: &str| match at {
-            Some(at) => error("0A000", format!("{what} cannot be applied to {kind}"), at),
+        let reject = |kind: &str| match at {
+            Some(at) => error(
+                "0A000",
+                format!("{clause_name} cannot be applied to {kind}"),
+                at,
+            ),
             None => Ok(()),
         };
         if self.level().inlined.contains(&entry) {
-            return refuse("a WITH query");
+            return reject("a WITH query");
         }
         match &mut self.level().range[entry].kind {
             RangeKind::Table(table) => {
@@ -819,33 +832,35 @@ impl<'c> Lowering<'c> {
                 if nullable.contains(&entry) {
                     return Err(DbError::postgres(
                         "0A000",
-                        format!("{what} cannot be applied to the nullable side of an outer join"),
+                        format!(
+                            "{clause_name} cannot be applied to the nullable side of an outer join"
+                        ),
                     ));
                 }
                 self.lock(&table, TableLockMode::RowShare);
                 match found.iter_mut().find(|l| l.entry == entry) {
                     Some(lock) => {
                         lock.strength = lock.strength.max(clause.strength);
-                        lock.busy = lock.busy.max(clause.busy);
+                        lock.wait_policy = lock.wait_policy.max(clause.wait_policy);
                     }
                     None => found.push(RowLock {
                         entry,
                         strength: clause.strength,
-                        busy: clause.busy,
+                        wait_policy: clause.wait_policy,
                     }),
                 }
                 Ok(())
             }
             // The lock goes into the sub-query, onto all of its tables.
             RangeKind::Subquery(_) => {
-                let pushed = Lock {
+                let pushed = LockingClause {
                     of: Vec::new(),
                     ..clause.clone()
                 };
                 self.push_lock(entry, &pushed)
             }
-            RangeKind::Function { .. } | RangeKind::Routine { .. } => refuse("a function"),
-            RangeKind::Cte(_) => refuse("a WITH query"),
+            RangeKind::Function { .. } | RangeKind::Routine { .. } => reject("a function"),
+            RangeKind::Cte(_) => reject("a WITH query"),
             RangeKind::Virtual(_) | RangeKind::Sequence(_) => {
                 unsupported("a row lock on this relation", clause.position)
             }
@@ -853,24 +868,29 @@ impl<'c> Lowering<'c> {
     }
 
     /// Puts a lock on every table of a sub-query in `FROM`.
-    fn push_lock(&mut self, entry: usize, clause: &Lock) -> Result<(), DbError> {
-        let what = locks::name_of(clause.strength);
+    fn push_lock(&mut self, entry: usize, clause: &LockingClause) -> Result<(), DbError> {
+        let clause_name = locks::clause_name(clause.strength);
         let RangeKind::Subquery(query) = &mut self.level().range[entry].kind else {
             return Ok(());
         };
         let mut query = std::mem::replace(&mut **query, empty_query());
-        let result = self.lock_query(&mut query, clause, what);
+        let result = self.lock_query(&mut query, clause, clause_name);
         if let RangeKind::Subquery(slot) = &mut self.level().range[entry].kind {
             **slot = query;
         }
         result
     }
 
-    fn lock_query(&mut self, query: &mut Query, clause: &Lock, what: &str) -> Result<(), DbError> {
+    fn lock_query(
+        &mut self,
+        query: &mut Query,
+        clause: &LockingClause,
+        clause_name: &str,
+    ) -> Result<(), DbError> {
         let not_allowed = |with: &str| {
             Err(DbError::postgres(
                 "0A000",
-                format!("{what} is not allowed with {with}"),
+                format!("{clause_name} is not allowed with {with}"),
             ))
         };
         let select = match &mut query.body {
@@ -897,16 +917,16 @@ impl<'c> Lowering<'c> {
                     match query.locks.iter_mut().find(|l| l.entry == i) {
                         Some(lock) => {
                             lock.strength = lock.strength.max(clause.strength);
-                            lock.busy = lock.busy.max(clause.busy);
+                            lock.wait_policy = lock.wait_policy.max(clause.wait_policy);
                         }
                         None => query.locks.push(RowLock {
                             entry: i,
                             strength: clause.strength,
-                            busy: clause.busy,
+                            wait_policy: clause.wait_policy,
                         }),
                     }
                 }
-                RangeKind::Subquery(inner) => self.lock_query(inner, clause, what)?,
+                RangeKind::Subquery(inner) => self.lock_query(inner, clause, clause_name)?,
                 _ => {}
             }
         }
@@ -928,7 +948,7 @@ fn empty_query() -> Query {
 }
 
 /// A query that may be put in place of a reference: no locks, no volatile functions.
-fn is_plain(query: &Query) -> bool {
+fn is_inlinable(query: &Query) -> bool {
     let mut plain = query.locks.is_empty();
     walk::query(&mut query.clone(), 0, &mut |e, _| {
         if let Expr::Routine { routine, .. } = e {
@@ -943,7 +963,7 @@ fn is_plain(query: &Query) -> bool {
 }
 
 /// How often a query mentions a relation of this bare name.
-fn mentions(query: &ast::Query, name: &str) -> usize {
+fn count_references(query: &ast::Query, name: &str) -> usize {
     let mut count = 0;
     let _ = visit_relations(query, |relation| {
         if let [part] = relation.0.as_slice()
@@ -957,7 +977,7 @@ fn mentions(query: &ast::Query, name: &str) -> usize {
 }
 
 /// Columns with the names that an alias gives them.
-pub(super) fn renamed(
+pub(super) fn apply_column_aliases(
     columns: &[OutputColumn],
     alias: &ast::TableAlias,
     at: usize,
@@ -976,25 +996,25 @@ pub(super) fn renamed(
     let mut out = columns.to_vec();
     for (column, ast::TableAliasColumnDef { name, data_type }) in out.iter_mut().zip(&alias.columns)
     {
-        absent(data_type.is_some(), "a column definition list", at)?;
+        reject_if(data_type.is_some(), "a column definition list", at)?;
         column.name = Arc::from(ident(name));
     }
     Ok(out)
 }
 
 /// Where the expression of a column begins, in the first arm that has a list of them.
-pub(super) fn column_place(body: &SetExpr, column: usize) -> Option<usize> {
+pub(super) fn column_offset(body: &SetExpr, column: usize) -> Option<usize> {
     let node = match body {
         SetExpr::Select(select) => match select.projection.get(column)? {
             ast::SelectItem::UnnamedExpr(e) | ast::SelectItem::ExprWithAlias { expr: e, .. } => e,
             _ => return None,
         },
         SetExpr::Values(values) => values.rows.first()?.content.get(column)?,
-        SetExpr::Query(query) => return column_place(&query.body, column),
-        SetExpr::SetOperation { left, .. } => return column_place(left, column),
+        SetExpr::Query(query) => return column_offset(&query.body, column),
+        SetExpr::SetOperation { left, .. } => return column_offset(left, column),
         _ => return None,
     };
-    Some(place(node, 0))
+    Some(start_offset(node, 0))
 }
 
 /// Converts one column of a query to another type, in every arm.
@@ -1004,9 +1024,9 @@ pub(super) fn column_place(body: &SetExpr, column: usize) -> Option<usize> {
 pub(super) fn convert_column(
     query: &mut Query,
     column: usize,
-    ty: Declared,
+    ty: DeclaredType,
     at: usize,
-    lowering: &mut Lowering<'_>,
+    binder: &mut Binder<'_>,
 ) -> Result<(), DbError> {
     let from = query.columns[column].ty;
     if from == ty.ty {
@@ -1014,7 +1034,7 @@ pub(super) fn convert_column(
     }
     let mut convert = |expr: &mut Expr| -> Result<(), DbError> {
         let typed = Typed::new(expr.clone(), from, at);
-        if let Some(typed) = lowering.coerce(typed, ty, Context::Implicit)? {
+        if let Some(typed) = binder.coerce(typed, ty, Context::Implicit)? {
             *expr = typed.expr;
         }
         Ok(())
@@ -1030,14 +1050,14 @@ pub(super) fn convert_column(
             }
         }
         Body::Set { left, right, .. } => {
-            convert_column(left, column, ty, at, lowering)?;
-            convert_column(right, column, ty, at, lowering)?;
+            convert_column(left, column, ty, at, binder)?;
+            convert_column(right, column, ty, at, binder)?;
         }
     }
     query.columns[column].ty = ty.ty;
     for key in query.sort.iter_mut().filter(|k| k.target == column) {
         key.ty = ty.ty;
-        key.by = lowering.comparison(ty.ty);
+        key.by = binder.comparison(ty.ty);
     }
     Ok(())
 }

@@ -3,21 +3,21 @@
 use rowlock_model::DbError;
 use sqlparser::ast;
 
-use super::ddl::done;
-use super::from::name_place;
-use super::{Lowered, Lowering, Typed, absent, unsupported};
+use super::ddl::bound_ddl;
+use super::from::name_offset;
+use super::{Binder, BoundStatement, Typed, reject_if, unsupported};
 use crate::plan::catalog::Table;
 use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::expr::Expr;
 use crate::plan::types::Type;
 use crate::plan::types::coerce::Context;
-use crate::plan::types::{Declared, Modifier};
+use crate::plan::types::{DeclaredType, Modifier};
 use crate::plan::walk;
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// `ALTER TYPE .. ADD VALUE`.
-    pub(super) fn alter_type(&mut self, alter: &ast::AlterType) -> Result<Lowered, DbError> {
-        let at = name_place(&alter.name, self.begin);
+    pub(super) fn alter_type(&mut self, alter: &ast::AlterType) -> Result<BoundStatement, DbError> {
+        let at = name_offset(&alter.name, self.begin);
         let (schema, name) = self.split_name(&alter.name, at)?;
         let ast::AlterTypeOperation::AddValue(new) = &alter.operation else {
             return unsupported("this ALTER TYPE", at);
@@ -26,27 +26,28 @@ impl Lowering<'_> {
             let message = format!("type \"{name}\" does not exist");
             return Err(DbError::postgres("42704", message));
         };
-        let place = |label: &ast::Ident| match of.labels.iter().position(|l| **l == *label.value) {
-            Some(at) => Ok(at),
-            None => {
-                let message = format!("\"{}\" is not an existing enum label", label.value);
-                Err(DbError::postgres("22023", message))
-            }
-        };
+        let label_position =
+            |label: &ast::Ident| match of.labels.iter().position(|l| **l == *label.value) {
+                Some(at) => Ok(at),
+                None => {
+                    let message = format!("\"{}\" is not an existing enum label", label.value);
+                    Err(DbError::postgres("22023", message))
+                }
+            };
         let at = match &new.position {
             None => None,
-            Some(ast::AlterTypeAddValuePosition::Before(label)) => Some(place(label)?),
-            Some(ast::AlterTypeAddValuePosition::After(label)) => Some(place(label)? + 1),
+            Some(ast::AlterTypeAddValuePosition::Before(label)) => Some(label_position(label)?),
+            Some(ast::AlterTypeAddValuePosition::After(label)) => Some(label_position(label)? + 1),
         };
         let label = new.value.value.as_str().into();
         let if_not_exists = new.if_not_exists;
         let ddl = Ddl::AddLabel {
-            of,
+            enum_type: of,
             label,
-            at,
+            before: at,
             if_not_exists,
         };
-        Ok(done(ddl, "ALTER TYPE"))
+        Ok(bound_ddl(ddl, "ALTER TYPE"))
     }
 
     /// `ALTER COLUMN .. TYPE`.
@@ -60,25 +61,25 @@ impl Lowering<'_> {
     ) -> Result<AlterTable, DbError> {
         let declared = self.data_type(ty, at)?;
         let known = &table.columns[column];
-        absent(
+        reject_if(
             known.generated.is_some(),
             "another type of a generated column",
             at,
         )?;
-        let same_values = is_same_kind(known.declared.ty, declared.ty) && using.is_none();
-        absent(
-            !same_values && is_used(table, column) || self.catalog.is_referenced(table.id),
+        let same_values = is_same_family(known.declared.ty, declared.ty) && using.is_none();
+        reject_if(
+            !same_values && has_dependents(table, column) || self.catalog.is_referenced(table.id),
             "another type of a column that an index or a constraint has",
             at,
         )?;
-        let refused = |what: &str, ty: &str| {
+        let cannot_cast = |what: &str, ty: &str| {
             let message = format!("{what} cannot be cast automatically to type {ty}");
             Err(DbError::postgres("42804", message))
         };
         let own = ast::Expr::Identifier(ast::Ident::with_quote('"', &*known.name));
-        let typed = self.over_row(table, "transform expressions", using.unwrap_or(&own))?;
+        let typed = self.row_expr(table, "transform expressions", using.unwrap_or(&own))?;
         let Some(value) = self.coerce(typed, declared, Context::Assignment)? else {
-            return refused(
+            return cannot_cast(
                 &format!("column \"{}\"", known.name),
                 &self.type_name(declared.ty),
             );
@@ -89,7 +90,7 @@ impl Lowering<'_> {
                 let typed = Typed::new(default, known.declared.ty, at);
                 let Some(default) = self.coerce(typed, declared, Context::Assignment)? else {
                     let what = format!("default for column \"{}\"", known.name);
-                    return refused(&what, &self.type_name(declared.ty));
+                    return cannot_cast(&what, &self.type_name(declared.ty));
                 };
                 Some(default.expr)
             }
@@ -97,8 +98,8 @@ impl Lowering<'_> {
         Ok(AlterTable::SetType {
             column,
             declared,
-            rewrites: kept_as(&value.expr, column, known.declared)
-                .is_none_or(|(ty, _)| !is_stored_alike(ty, declared.ty)),
+            rewrites: type_without_rewrite(&value.expr, column, known.declared)
+                .is_none_or(|(ty, _)| !has_same_storage(ty, declared.ty)),
             value: value.expr,
             default,
         })
@@ -106,7 +107,11 @@ impl Lowering<'_> {
 }
 
 /// The type of an expression that leaves the values of a column of type `own` as they are stored.
-fn kept_as(value: &Expr, at: usize, own: Declared) -> Option<(Type, Option<Modifier>)> {
+fn type_without_rewrite(
+    value: &Expr,
+    at: usize,
+    own: DeclaredType,
+) -> Option<(Type, Option<Modifier>)> {
     use Modifier::{Decimal, Fraction, Length};
     let (expr, to, modifier) = match value {
         Expr::Column { column, .. } if *column as usize == at => {
@@ -117,7 +122,7 @@ fn kept_as(value: &Expr, at: usize, own: Declared) -> Option<(Type, Option<Modif
         } => (expr, *to, *modifier),
         _ => return None,
     };
-    let (from, before) = kept_as(expr, at, own)?;
+    let (from, before) = type_without_rewrite(expr, at, own)?;
     let fits = match (before, modifier) {
         (_, None) => true,
         (Some(Length(old)), Some(Length(new))) if to == Type::Varchar => old <= new,
@@ -134,11 +139,11 @@ fn kept_as(value: &Expr, at: usize, own: Declared) -> Option<(Type, Option<Modif
         ) => old <= new && scale == same,
         _ => before == modifier,
     };
-    (fits && is_stored_alike(from, to)).then_some((to, modifier))
+    (fits && has_same_storage(from, to)).then_some((to, modifier))
 }
 
 /// Whether two types have the same bytes for a value. The time zone is UTC.
-fn is_stored_alike(a: Type, b: Type) -> bool {
+fn has_same_storage(a: Type, b: Type) -> bool {
     use Type::{Text, Timestamp, TimestampTz, Varchar};
     a == b
         || matches!(
@@ -148,7 +153,7 @@ fn is_stored_alike(a: Type, b: Type) -> bool {
 }
 
 /// Whether the values of two types are the same ones, in the same order.
-fn is_same_kind(a: Type, b: Type) -> bool {
+fn is_same_family(a: Type, b: Type) -> bool {
     let kind = |ty| match ty {
         Type::Int2 | Type::Int4 | Type::Int8 => 1,
         Type::Text | Type::Varchar => 2,
@@ -158,7 +163,7 @@ fn is_same_kind(a: Type, b: Type) -> bool {
 }
 
 /// Whether anything but the rows has to do with a column.
-fn is_used(table: &Table, column: usize) -> bool {
+fn has_dependents(table: &Table, column: usize) -> bool {
     let mut used = table
         .foreign_keys
         .iter()

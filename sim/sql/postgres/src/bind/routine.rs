@@ -6,12 +6,15 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use sqlparser::ast::{self, CreateFunctionBody, DataType};
 
-use super::ddl::done;
-use super::from::{Item, name_place};
-use super::names::{Level, Place};
-use super::operator::{Build, Candidate};
+use super::ddl::bound_ddl;
+use super::from::{FromItem, name_offset};
+use super::names::{ExprContext, Level};
+use super::operator::{Candidate, Implementation};
 use super::variables::{Variable, VariableKind, Variables};
-use super::{Lowered, Lowering, Typed, absent, error, ident, place, unsupported, visible};
+use super::{
+    Binder, BoundStatement, Typed, client_columns, error, ident, reject_if, start_offset,
+    unsupported,
+};
 use crate::parse::{self, Statement, StatementKind, plpgsql};
 use crate::plan::PlanKind;
 use crate::plan::catalog::Relation;
@@ -21,19 +24,19 @@ use crate::plan::qualified;
 use crate::plan::query::{OutputColumn, RangeKind};
 use crate::plan::routine::{Argument, ArgumentType, Body, Returns, Routine, RoutineId};
 use crate::plan::types::coerce::{Context, can_coerce};
-use crate::plan::types::{Declared, Type};
+use crate::plan::types::{DeclaredType, Type};
 
 /// A function to call, with the types and values of its arguments.
-type Call = (Arc<Routine>, Vec<Type>, Vec<Expr>);
+type RoutineCall = (Arc<Routine>, Vec<Type>, Vec<Expr>);
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// `CREATE [OR REPLACE] FUNCTION`.
     pub(super) fn create_function(
         &mut self,
         create: &ast::CreateFunction,
-    ) -> Result<Lowered, DbError> {
-        let at = name_place(&create.name, self.begin);
-        refuse_foreign(create, at)?;
+    ) -> Result<BoundStatement, DbError> {
+        let at = name_offset(&create.name, self.begin);
+        reject_unsupported_options(create, at)?;
         let (schema, name) = self.new_name(&create.name, at)?;
         let mut routine = Routine {
             id: RoutineId(0),
@@ -54,7 +57,7 @@ impl Lowering<'_> {
                         | ast::FunctionCalledOnNull::Strict
                 )
             ),
-            search_path: function_path(create, at)?,
+            search_path: function_search_path(create, at)?,
             source: "".into(),
             body: Body::Sql(Arc::default()),
         };
@@ -62,14 +65,14 @@ impl Lowering<'_> {
             self.argument(&mut routine, arg, at)?;
         }
         let is_procedure = self.is_procedure();
-        absent(
+        reject_if(
             is_procedure && !routine.outputs.is_empty(),
             "what a procedure gives back",
             at,
         )?;
         self.returns(&mut routine, create.return_type.as_ref(), at)?;
         self.function_body(&mut routine, create, at)?;
-        Ok(done(
+        Ok(bound_ddl(
             Ddl::CreateRoutine {
                 routine: Box::new(routine),
                 replace: create.or_replace,
@@ -117,10 +120,10 @@ impl Lowering<'_> {
                 let ArgumentType::Declared(declared) = ty else {
                     return unsupported("the default of a polymorphic argument", at);
                 };
-                let typed = self
-                    .in_level(Level::new(Place::Clause("DEFAULT expressions")), |this| {
-                        this.expr(tree)
-                    })?;
+                let typed = self.in_level(
+                    Level::new(ExprContext::Clause("DEFAULT expressions")),
+                    |this| this.expr(tree),
+                )?;
                 match self.coerce(typed, declared.ty, Context::Assignment)? {
                     Some(typed) => Some(typed.expr),
                     None => return unsupported("this default of an argument", at),
@@ -146,7 +149,7 @@ impl Lowering<'_> {
             "anynonarray" => Ok(ArgumentType::AnyNonArray),
             "any" | "anyarray" | "anyenum" | "anyrange" | "anycompatible" | "record"
             | "refcursor" | "internal" => unsupported(format!("the argument type {text}"), at),
-            _ => Ok(ArgumentType::Declared(Declared::from(
+            _ => Ok(ArgumentType::Declared(DeclaredType::from(
                 self.data_type(ty, at)?.ty,
             ))),
         }
@@ -196,7 +199,7 @@ impl Lowering<'_> {
                     "void" => Returns::Void,
                     "event_trigger" => return unsupported("event triggers", at),
                     "record" if routine.outputs.len() > 1 => Returns::Row(from_outputs(routine)),
-                    _ => match self.table_named(&text) {
+                    _ => match self.table_columns(&text) {
                         Some(columns) => Returns::Row(columns),
                         None => Returns::Value(self.argument_type(ty, at)?),
                     },
@@ -204,7 +207,7 @@ impl Lowering<'_> {
             }
             Some(ast::FunctionReturnType::SetOf(ty)) => {
                 let text = ty.to_string().to_ascii_lowercase();
-                if let Some(columns) = self.table_named(&text) {
+                if let Some(columns) = self.table_columns(&text) {
                     Returns::Rows(columns)
                 } else if text == "record" {
                     if routine.outputs.is_empty() {
@@ -234,7 +237,7 @@ impl Lowering<'_> {
     }
 
     /// The columns of a table by name: its rows are a type.
-    fn table_named(&self, name: &str) -> Option<Arc<[OutputColumn]>> {
+    fn table_columns(&self, name: &str) -> Option<Arc<[OutputColumn]>> {
         let (schema, name) = qualified::split(name);
         let Some(Relation::Table(table)) = self.catalog.relation(schema.as_deref(), &name) else {
             return None;
@@ -265,7 +268,7 @@ impl Lowering<'_> {
                     link_symbol: None,
                 }
                 | CreateFunctionBody::AsAfterOptions(body),
-            ) => text_of(body),
+            ) => string_literal(body),
             None => return error("42P13", "no function body specified", at),
             Some(_) => None,
         };
@@ -277,19 +280,20 @@ impl Lowering<'_> {
             return error("42P13", "no language specified", at);
         };
         // Positions inside the body are shown as places in the statement.
-        let moved = |e: DbError| match e.position {
+        let relocate = |e: DbError| match e.position {
             Some(inside) => e.at(text_at + inside),
             None => e,
         };
         routine.body = match language.as_str() {
-            "plpgsql" => Body::Plpgsql(Arc::new(plpgsql::parse(text).map_err(moved)?)),
+            "plpgsql" => Body::Plpgsql(Arc::new(plpgsql::parse(text).map_err(relocate)?)),
             "sql" if routine.is_trigger() => {
                 return error("42P13", "SQL functions cannot return type trigger", at);
             }
             "sql" => {
                 let statements =
-                    parse::parse(text, rowlock_model::Dialect::Postgres).map_err(moved)?;
-                self.check_sql_body(routine, &statements).map_err(moved)?;
+                    parse::parse(text, rowlock_model::Dialect::Postgres).map_err(relocate)?;
+                self.check_sql_body(routine, &statements)
+                    .map_err(relocate)?;
                 Body::Sql(statements.into())
             }
             "c" | "internal" => return unsupported(format!("functions in {language}"), at),
@@ -315,7 +319,7 @@ impl Lowering<'_> {
             if let StatementKind::Control(_) = statement.kind {
                 return unsupported("this statement in an SQL function", statement.offset);
             }
-            let plan = super::lower_inside(statement, self.catalog, &types, &variables)?;
+            let plan = super::bind_in_routine(statement, self.catalog, &types, &variables)?;
             if matches!(plan.kind, PlanKind::Ddl(_)) {
                 return unsupported("changes of the schema in a function", statement.offset);
             }
@@ -327,7 +331,7 @@ impl Lowering<'_> {
                 "42P13",
                 format!(
                     "return type mismatch in function declared to return {}",
-                    routine.result(&types).name()
+                    routine.result_type(&types).name()
                 ),
             )
             .with_detail(detail))
@@ -340,8 +344,8 @@ impl Lowering<'_> {
                         .to_owned(),
                 ),
                 [one] => {
-                    let wanted = routine.result(&types);
-                    if can_coerce(one.ty, wanted, Context::Assignment) {
+                    let expected = routine.result_type(&types);
+                    if can_coerce(one.ty, expected, Context::Assignment) {
                         Ok(())
                     } else {
                         mismatch(format!("Actual return type is {}.", self.type_name(one.ty)))
@@ -364,7 +368,10 @@ impl Lowering<'_> {
     }
 
     /// `DROP FUNCTION`.
-    pub(super) fn drop_functions(&mut self, drop: &ast::DropFunction) -> Result<Lowered, DbError> {
+    pub(super) fn drop_functions(
+        &mut self,
+        drop: &ast::DropFunction,
+    ) -> Result<BoundStatement, DbError> {
         let at = self.begin;
         let mut routines = Vec::new();
         let mut missing: Vec<Arc<str>> = Vec::new();
@@ -425,7 +432,7 @@ impl Lowering<'_> {
             }
         }
         let cascade = matches!(drop.drop_behavior, Some(ast::DropBehavior::Cascade));
-        Ok(done(
+        Ok(bound_ddl(
             Ddl::DropRoutines {
                 routines,
                 missing,
@@ -451,8 +458,8 @@ impl Lowering<'_> {
             .filter_map(|routine| {
                 let args = routine.resolve(given)?;
                 Some(Candidate {
-                    result: routine.result(&args),
-                    build: Build::Routine(routine.id),
+                    result: routine.result_type(&args),
+                    implementation: Implementation::Routine(routine.id),
                     args,
                 })
             })
@@ -466,7 +473,7 @@ impl Lowering<'_> {
         types: &[Type],
         mut args: Vec<Expr>,
         at: usize,
-    ) -> Result<Call, DbError> {
+    ) -> Result<RoutineCall, DbError> {
         let Some(routine) = self.catalog.routine(id) else {
             return unsupported("this function", at);
         };
@@ -495,8 +502,8 @@ impl Lowering<'_> {
         ordinality: bool,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
-        let Build::Routine(id) = chosen.build else {
+    ) -> Result<FromItem, DbError> {
+        let Implementation::Routine(id) = chosen.implementation else {
             return unsupported("this function in FROM", at);
         };
         let mut exprs = Vec::with_capacity(args.len());
@@ -553,14 +560,14 @@ impl Lowering<'_> {
         };
         let mut given: Vec<Option<Typed>> = vec![None; routine.args.len()];
         for (i, (name, tree)) in args.iter().enumerate() {
-            let place = match name {
+            let position = match name {
                 None => Some(i),
                 Some(name) => {
                     let mut names = routine.args.iter().map(|a| a.name.as_deref());
                     names.position(|n| n == Some(name))
                 }
             };
-            match place.and_then(|p| given.get_mut(p)) {
+            match position.and_then(|p| given.get_mut(p)) {
                 Some(slot @ None) => *slot = Some(self.expr(tree)?),
                 _ => return unsupported("these named arguments", at),
             }
@@ -580,7 +587,7 @@ impl Lowering<'_> {
     }
 
     /// `DO`: a function without a name.
-    pub(super) fn do_block(&self, block: &parse::DoBlock) -> Lowered {
+    pub(super) fn do_block(&self, block: &parse::DoBlock) -> BoundStatement {
         let routine = Routine {
             id: RoutineId(0),
             schema: qualified::PUBLIC.into(),
@@ -594,12 +601,16 @@ impl Lowering<'_> {
             source: Arc::clone(&block.source),
             body: Body::Plpgsql(Arc::clone(&block.body)),
         };
-        (PlanKind::Do(Arc::new(routine)), visible(&[]), block.tag)
+        (
+            PlanKind::Do(Arc::new(routine)),
+            client_columns(&[]),
+            block.tag,
+        )
     }
 
     /// A whole row of a variable where `name.*` stands as a value.
     pub(super) fn starred_variable(&self, name: &ast::ObjectName) -> Result<Typed, DbError> {
-        let at = name_place(name, self.begin);
+        let at = name_offset(name, self.begin);
         if let [part] = &name.0[..]
             && let Some(part) = part.as_ident()
             && let Some(typed) = self.variable(&ident(part), at)?
@@ -629,11 +640,11 @@ pub fn argument_variables(routine: &Routine, types: &[Type]) -> Variables {
 }
 
 /// The text of a string literal, and where it begins.
-fn text_of(body: &ast::Expr) -> Option<(&str, usize)> {
+fn string_literal(body: &ast::Expr) -> Option<(&str, usize)> {
     let ast::Expr::Value(value) = body else {
         return None;
     };
-    let at = place(body, 0);
+    let at = start_offset(body, 0);
     match &value.value {
         ast::Value::SingleQuotedString(text) => Some((text, at + 1)),
         ast::Value::DollarQuotedString(text) => {
@@ -645,20 +656,23 @@ fn text_of(body: &ast::Expr) -> Option<(&str, usize)> {
 }
 
 /// The search path that a function sets for itself; other settings are refused.
-fn function_path(create: &ast::CreateFunction, at: usize) -> Result<Option<Arc<str>>, DbError> {
+fn function_search_path(
+    create: &ast::CreateFunction,
+    at: usize,
+) -> Result<Option<Arc<str>>, DbError> {
     let mut path = None;
     for param in &create.set_params {
         let name = param.name.to_string().to_ascii_lowercase();
         let ast::FunctionSetValue::Values(values) = &param.value else {
             return unsupported("this SET in CREATE FUNCTION", at);
         };
-        absent(name != "search_path", "SET of this in CREATE FUNCTION", at)?;
+        reject_if(name != "search_path", "SET of this in CREATE FUNCTION", at)?;
         let mut names = Vec::with_capacity(values.len());
         for value in values {
             names.push(match value {
-                ast::Expr::Identifier(name) => qualified::identifier(&ident(name)),
-                value => match text_of(value) {
-                    Some((text, _)) => qualified::identifier(text),
+                ast::Expr::Identifier(name) => qualified::quote_identifier(&ident(name)),
+                value => match string_literal(value) {
+                    Some((text, _)) => qualified::quote_identifier(text),
                     None => return unsupported("this search path", at),
                 },
             });
@@ -669,7 +683,7 @@ fn function_path(create: &ast::CreateFunction, at: usize) -> Result<Option<Arc<s
 }
 
 /// What other products, or PostgreSQL beyond what is modelled, have in a `CREATE FUNCTION`.
-fn refuse_foreign(create: &ast::CreateFunction, at: usize) -> Result<(), DbError> {
+fn reject_unsupported_options(create: &ast::CreateFunction, at: usize) -> Result<(), DbError> {
     let ast::CreateFunction {
         or_alter,
         or_replace: _,
@@ -690,7 +704,7 @@ fn refuse_foreign(create: &ast::CreateFunction, at: usize) -> Result<(), DbError
         options,
         remote_connection,
     } = create;
-    absent(
+    reject_if(
         *or_alter
             || *temporary
             || *if_not_exists

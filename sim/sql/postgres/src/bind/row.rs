@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Value};
 use sqlparser::ast;
 
-use super::{Lowering, Typed, error, unsupported};
+use super::{Binder, Typed, error, unsupported};
 use crate::plan::expr::{Expr, Function};
 use crate::plan::query::RangeKind;
 use crate::plan::types::Type;
@@ -15,11 +15,11 @@ use crate::plan::types::composite::RowType;
 pub(crate) const STAR: &str = "*";
 
 /// When a row of an item of `FROM` is no row at all: an outer join has found no partner.
-pub(super) struct Absence(Option<Expr>);
+pub(super) struct NullExtension(Option<Expr>);
 
-impl Absence {
+impl NullExtension {
     /// NULL if the row is absent, otherwise what `expr` says.
-    pub(super) fn around(self, expr: Expr) -> Expr {
+    pub(super) fn wrap(self, expr: Expr) -> Expr {
         match self.0 {
             None => expr,
             Some(key) => unless_null(key, expr),
@@ -40,17 +40,17 @@ pub(super) fn unless_null(key: Expr, expr: Expr) -> Expr {
 }
 
 /// The row of an item of `FROM`.
-pub(super) struct ItemRow {
+pub(super) struct WholeRow {
     /// The name of the table, or `record`.
     name: String,
     /// Its fields.
     pub(super) fields: Vec<(String, Typed)>,
     /// When there is none.
-    pub(super) absent: Absence,
+    pub(super) null_extension: NullExtension,
 }
 
 /// The row of which a select list asks for all fields.
-pub(super) fn starred(tree: &ast::Expr) -> Option<&ast::Expr> {
+pub(super) fn star_operand(tree: &ast::Expr) -> Option<&ast::Expr> {
     let ast::Expr::CompoundFieldAccess { root, access_chain } = tree else {
         return None;
     };
@@ -106,9 +106,9 @@ pub(super) fn all_fields(row: &Typed) -> Result<Vec<(Typed, Arc<str>)>, DbError>
     Ok(each.collect())
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// The row of an item of `FROM` by its name.
-    pub(super) fn item_row(&mut self, name: &str, at: usize) -> Result<Option<ItemRow>, DbError> {
+    pub(super) fn item_row(&mut self, name: &str, at: usize) -> Result<Option<WholeRow>, DbError> {
         let Some((index, distance, entry)) = self.find_table(name) else {
             return Ok(None);
         };
@@ -133,7 +133,7 @@ impl Lowering<'_> {
                 }
             }
             let typed = Typed::new(column(i), each.ty, at);
-            self.mention(index, distance, &typed);
+            self.record_column_ref(index, distance, &typed);
             fields.push((each.name.to_string(), typed));
         }
         let absent = match never_null {
@@ -145,15 +145,15 @@ impl Lowering<'_> {
             RangeKind::Table(table) => table.name.to_string(),
             _ => "record".to_owned(),
         };
-        Ok(Some(ItemRow {
+        Ok(Some(WholeRow {
             name,
             fields,
-            absent: Absence(absent),
+            null_extension: NullExtension(absent),
         }))
     }
 
     /// Whether a name means the row of an item of `FROM`, and not a column.
-    pub(super) fn is_row_of_item(&self, name: &str) -> bool {
+    pub(super) fn is_whole_row_ref(&self, name: &str) -> bool {
         let mut columns = self.levels.iter().flat_map(|level| &level.names.columns);
         self.find_table(name).is_some() && columns.all(|column| *column.name != *name)
     }
@@ -167,12 +167,12 @@ impl Lowering<'_> {
             .fields
             .iter()
             .map(|(name, typed)| (name.as_str(), typed.ty));
-        let ty = Type::Row(RowType::of(&row.name, fields));
+        let ty = Type::Row(RowType::new(&row.name, fields));
         let fields = row
             .fields
             .into_iter()
             .map(|(_, typed)| (typed.expr, typed.ty));
-        let expr = row.absent.around(Expr::Record(fields.collect()));
+        let expr = row.null_extension.wrap(Expr::Record(fields.collect()));
         Ok(Some(Typed::new(expr, ty, at)))
     }
 }

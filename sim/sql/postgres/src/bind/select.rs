@@ -5,10 +5,10 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use sqlparser::ast;
 
-use super::names::Place;
-use super::query::Tail;
+use super::names::ExprContext;
+use super::query::QueryTail;
 use super::series;
-use super::{Lowering, Typed, absent, column, error, ident, place, unsupported};
+use super::{Binder, Typed, column, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::locks;
 use crate::parse::tokens::start_of;
 use crate::plan::cost::OrderKey;
@@ -18,7 +18,7 @@ use crate::plan::query::{
 };
 use crate::plan::routine::{Returns, Routine};
 use crate::plan::types::coerce::Context;
-use crate::plan::types::{Declared, Type};
+use crate::plan::types::{DeclaredType, Type};
 use crate::plan::walk;
 
 /// A select list: expressions with their names.
@@ -35,32 +35,32 @@ impl Targets {
     }
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// A `SELECT`, inside its level.
     pub(super) fn select(
         &mut self,
         select: &ast::Select,
-        tail: &Tail<'_>,
-        expected: &[Declared],
-        open: bool,
+        tail: &QueryTail<'_>,
+        expected: &[DeclaredType],
+        keep_untyped: bool,
     ) -> Result<Query, DbError> {
-        let at = place(select, self.begin);
-        refuse_foreign(select, at)?;
+        let at = start_offset(select, self.begin);
+        reject_unsupported_clauses(select, at)?;
         // Row locks are refused on what is there: functions in the select list.
         let movable = tail.locks.is_empty();
         let moved = movable
-            .then(|| series::moved_into_from(select, &|name| self.is_set(name)))
+            .then(|| series::move_srf_into_from(select, &|name| self.is_scalar_srf(name)))
             .flatten();
         let select = moved.as_ref().unwrap_or(select);
         let from = self.from(&select.from)?;
         let mut filter = self.filter(select.selection.as_ref())?;
         let mut targets = self.targets(&select.projection)?;
-        self.settle_targets(&mut targets, expected, open)?;
+        self.resolve_target_types(&mut targets, expected, keep_untyped)?;
         let visible = targets.list.len();
         let keys = self.group_keys(&select.group_by, &targets)?;
         let having = match &select.having {
             Some(tree) => {
-                let typed = self.at_place(Place::Having, |this| this.expr(tree))?;
+                let typed = self.in_context(ExprContext::Having, |this| this.expr(tree))?;
                 Some(self.condition(typed, "HAVING")?)
             }
             None => None,
@@ -68,10 +68,10 @@ impl Lowering<'_> {
         let mut sort = self.sort(tail.order, &mut targets, visible)?;
         let distinct = self.distinct(select.distinct.as_ref(), &mut targets, visible, &mut sort)?;
         let explicit = keys.is_some();
-        self.refuse_locks(tail, select, explicit)?;
+        self.check_locking_allowed(tail, select, explicit)?;
         let mut exprs: Vec<Expr> = targets.list.iter().map(|t| t.expr.clone()).collect();
         let grouped = explicit || having.is_some() || !self.level().aggregates.is_empty();
-        let mut from = match self.level().in_targets {
+        let mut from = match self.level().target_srf {
             None => from,
             Some(_) if grouped => return unsupported("a set-returning function over groups", at),
             Some(entry) => Some(match from {
@@ -97,8 +97,8 @@ impl Lowering<'_> {
             range: std::mem::take(&mut level.range),
             from,
             filter,
-            ways: None,
-            rerun: None,
+            access_paths: None,
+            rescan: None,
         };
         let windows = std::mem::take(&mut level.windows);
         let streams = grouping.is_none() && windows.is_empty() && distinct == Distinct::No;
@@ -144,7 +144,7 @@ impl Lowering<'_> {
         let Some(tree) = tree else {
             return Ok(Vec::new());
         };
-        let typed = self.at_place(Place::Clause("WHERE"), |this| this.expr(tree))?;
+        let typed = self.in_context(ExprContext::Clause("WHERE"), |this| this.expr(tree))?;
         let expr = self.condition(typed, "WHERE")?;
         Ok(conjuncts(expr))
     }
@@ -153,7 +153,9 @@ impl Lowering<'_> {
         let mut targets = Targets::default();
         for item in projection {
             match item {
-                ast::SelectItem::UnnamedExpr(tree) if let Some(row) = super::row::starred(tree) => {
+                ast::SelectItem::UnnamedExpr(tree)
+                    if let Some(row) = super::row::star_operand(tree) =>
+                {
                     let row = self.expr(row)?;
                     for (typed, name) in super::row::all_fields(&row)? {
                         targets.push(typed, name);
@@ -161,7 +163,7 @@ impl Lowering<'_> {
                 }
                 ast::SelectItem::UnnamedExpr(tree) => {
                     let typed = self.select_item(tree)?;
-                    targets.push(typed, column::name_of(tree).into());
+                    targets.push(typed, column::column_name(tree).into());
                 }
                 ast::SelectItem::ExprWithAlias { expr, alias } => {
                     let typed = self.select_item(expr)?;
@@ -169,14 +171,14 @@ impl Lowering<'_> {
                 }
                 ast::SelectItem::Wildcard(options) => {
                     let at = start_of(options.wildcard_token.0.span);
-                    refuse_options(options, at)?;
+                    reject_wildcard_options(options, at)?;
                     self.star(&mut targets, at)?;
                 }
                 ast::SelectItem::QualifiedWildcard(kind, options) => {
                     self.qualified_star(kind, options, &mut targets)?;
                 }
                 ast::SelectItem::ExprWithAliases { expr, .. } => {
-                    return unsupported("several aliases", place(expr, self.begin));
+                    return unsupported("several aliases", start_offset(expr, self.begin));
                 }
             }
         }
@@ -184,14 +186,14 @@ impl Lowering<'_> {
     }
 
     /// Whether a function returns a set of single values.
-    fn is_set(&self, name: &ast::ObjectName) -> bool {
+    fn is_scalar_srf(&self, name: &ast::ObjectName) -> bool {
         let Ok((schema, name)) = self.split_name(name, 0) else {
             return false;
         };
         let plain = schema
             .as_deref()
             .is_none_or(|schema| schema == "pg_catalog");
-        if plain && super::series::is_column(&name) {
+        if plain && super::series::returns_scalar_set(&name) {
             return true;
         }
         let routines = self.catalog.routines(schema.as_deref(), &name);
@@ -205,11 +207,11 @@ impl Lowering<'_> {
         let ast::Expr::Function(f) = tree else {
             return self.expr(tree);
         };
-        if !self.is_set(&f.name) {
+        if !self.is_scalar_srf(&f.name) {
             return self.expr(tree);
         }
-        let at = place(tree, self.begin);
-        if self.level().place != Place::Targets || self.level().in_targets.is_some() {
+        let at = start_offset(tree, self.begin);
+        if self.level().context != ExprContext::Targets || self.level().target_srf.is_some() {
             return unsupported("this set-returning function in a list", at);
         }
         let ast::FunctionArguments::List(list) = &f.args else {
@@ -217,7 +219,7 @@ impl Lowering<'_> {
         };
         let index = self.level().range.len();
         self.function_item(&f.name, &list.args, false, None, at)?;
-        self.level().in_targets = Some(index);
+        self.level().target_srf = Some(index);
         let ty = self.level().range[index].columns[0].ty;
         let expr = Expr::Column {
             level: 0,
@@ -232,8 +234,9 @@ impl Lowering<'_> {
         &mut self,
         items: &[ast::SelectItem],
     ) -> Result<(Vec<Expr>, Vec<OutputColumn>), DbError> {
-        let mut targets = self.at_place(Place::Clause("RETURNING"), |this| this.targets(items))?;
-        self.settle_targets(&mut targets, &[], false)?;
+        let mut targets =
+            self.in_context(ExprContext::Clause("RETURNING"), |this| this.targets(items))?;
+        self.resolve_target_types(&mut targets, &[], false)?;
         let columns = targets
             .list
             .iter()
@@ -252,7 +255,12 @@ impl Lowering<'_> {
                 at,
             );
         }
-        if let Some(catalog) = level.range.iter().filter_map(super::names::partial).next() {
+        if let Some(catalog) = level
+            .range
+            .iter()
+            .filter_map(super::names::partial_catalog_name)
+            .next()
+        {
             return unsupported(format!("all columns of {catalog}"), at);
         }
         for column in level.names.columns.clone() {
@@ -262,20 +270,20 @@ impl Lowering<'_> {
                 modifier: column.modifier,
                 at,
             };
-            self.note(&typed);
+            self.record_star_column(&typed);
             targets.push(typed, column.name);
         }
         Ok(())
     }
 
-    fn note(&mut self, typed: &Typed) {
+    fn record_star_column(&mut self, typed: &Typed) {
         if let Expr::Column {
             level: 0,
             entry,
             column,
         } = typed.expr
         {
-            self.level().mentions.push((entry, column, typed.at));
+            self.level().column_refs.push((entry, column, typed.at));
         }
     }
 
@@ -290,7 +298,7 @@ impl Lowering<'_> {
         };
         let part = name.0.last().and_then(|p| p.as_ident());
         let at = part.map_or(self.begin, |p| start_of(p.span));
-        refuse_options(options, at)?;
+        reject_wildcard_options(options, at)?;
         let table = part.map(ident).unwrap_or_default();
         let Some((index, distance, entry)) = self.find_table(&table) else {
             if let Some(part) = part
@@ -326,22 +334,22 @@ impl Lowering<'_> {
                 modifier: declared.get(i).and_then(|d| d.modifier),
                 at,
             };
-            self.note(&typed);
+            self.record_star_column(&typed);
             targets.push(typed, column.name.clone());
         }
         Ok(())
     }
 
     /// Gives literals without a type one.
-    fn settle_targets(
+    fn resolve_target_types(
         &mut self,
         targets: &mut Targets,
-        expected: &[Declared],
-        open: bool,
+        expected: &[DeclaredType],
+        keep_untyped: bool,
     ) -> Result<(), DbError> {
         for (i, typed) in targets.list.iter_mut().enumerate() {
-            self.known_param(typed);
-            if !typed.is_open() {
+            self.resolve_param_type(typed);
+            if !typed.is_untyped() {
                 continue;
             }
             let plain = typed.clone();
@@ -349,8 +357,8 @@ impl Lowering<'_> {
                 *typed = self
                     .coerce(plain.clone(), *declared, Context::Assignment)?
                     .unwrap_or(plain);
-            } else if !open {
-                *typed = self.settle(plain)?;
+            } else if !keep_untyped {
+                *typed = self.resolve_unknown(plain)?;
             }
         }
         Ok(())
@@ -364,7 +372,7 @@ impl Lowering<'_> {
         let ast::GroupByExpr::Expressions(list, modifiers) = group_by else {
             return unsupported("GROUP BY ALL", self.begin);
         };
-        absent(
+        reject_if(
             !modifiers.is_empty(),
             "WITH ROLLUP and its like",
             self.begin,
@@ -375,9 +383,9 @@ impl Lowering<'_> {
         let mut keys = Vec::with_capacity(list.len());
         for tree in list {
             if let ast::Expr::Rollup(_) | ast::Expr::Cube(_) | ast::Expr::GroupingSets(_) = tree {
-                return unsupported("grouping sets", place(tree, self.begin));
+                return unsupported("grouping sets", start_offset(tree, self.begin));
             }
-            let key = match self.position(tree, targets.names.len(), "GROUP BY")? {
+            let key = match self.column_position(tree, targets.names.len(), "GROUP BY")? {
                 Some(i) => targets.list[i].expr.clone(),
                 None => self.group_key(tree, targets)?,
             };
@@ -385,7 +393,7 @@ impl Lowering<'_> {
                 return error(
                     "42803",
                     "aggregate functions are not allowed in GROUP BY",
-                    place(tree, self.begin),
+                    start_offset(tree, self.begin),
                 );
             }
             if !keys.contains(&key) {
@@ -397,9 +405,9 @@ impl Lowering<'_> {
 
     /// An expression; a bare name means a column before it means an output name.
     fn group_key(&mut self, tree: &ast::Expr, targets: &Targets) -> Result<Expr, DbError> {
-        let lowered = self.at_place(Place::Clause("GROUP BY"), |this| this.expr(tree));
-        match (lowered, tree) {
-            (Ok(typed), _) => Ok(self.settle(typed)?.expr),
+        let bound = self.in_context(ExprContext::Clause("GROUP BY"), |this| this.expr(tree));
+        match (bound, tree) {
+            (Ok(typed), _) => Ok(self.resolve_unknown(typed)?.expr),
             (Err(error), ast::Expr::Identifier(name)) => {
                 let name = ident(name);
                 match targets.names.iter().position(|n| **n == *name) {
@@ -425,8 +433,8 @@ impl Lowering<'_> {
                 options,
                 with_fill,
             } = key;
-            let at = place(expr, self.begin);
-            absent(with_fill.is_some(), "WITH FILL", at)?;
+            let at = start_offset(expr, self.begin);
+            reject_if(with_fill.is_some(), "WITH FILL", at)?;
             let target = self.sort_target(expr, targets, visible, "ORDER BY")?;
             let ty = targets.list[target].ty;
             sort.push(self.sort_options(options, target, ty, at)?);
@@ -439,7 +447,7 @@ impl Lowering<'_> {
         tree: &ast::Expr,
         targets: &mut Targets,
         visible: usize,
-        what: &str,
+        clause: &str,
     ) -> Result<usize, DbError> {
         if let ast::Expr::Identifier(name) = tree {
             let folded = ident(name);
@@ -448,18 +456,18 @@ impl Lowering<'_> {
                 if matching.any(|i| targets.list[i].expr != targets.list[first].expr) {
                     return error(
                         "42702",
-                        format!("{what} \"{folded}\" is ambiguous"),
+                        format!("{clause} \"{folded}\" is ambiguous"),
                         start_of(name.span),
                     );
                 }
                 return Ok(first);
             }
         }
-        if let Some(i) = self.position(tree, visible, what)? {
+        if let Some(i) = self.column_position(tree, visible, clause)? {
             return Ok(i);
         }
         let typed = self.expr(tree)?;
-        let typed = self.settle(typed)?;
+        let typed = self.resolve_unknown(typed)?;
         if let Some(i) = targets.list.iter().position(|t| t.expr == typed.expr) {
             return Ok(i);
         }
@@ -509,7 +517,8 @@ impl Lowering<'_> {
                     return error(
                         "42P10",
                         "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",
-                        list.first().map_or(self.begin, |e| place(e, self.begin)),
+                        list.first()
+                            .map_or(self.begin, |e| start_offset(e, self.begin)),
                     );
                 }
                 Ok(Distinct::On(on))
@@ -518,9 +527,9 @@ impl Lowering<'_> {
     }
 
     /// Where a lock clause is not allowed.
-    fn refuse_locks(
+    fn check_locking_allowed(
         &mut self,
-        tail: &Tail<'_>,
+        tail: &QueryTail<'_>,
         select: &ast::Select,
         grouped: bool,
     ) -> Result<(), DbError> {
@@ -541,7 +550,7 @@ impl Lowering<'_> {
             "aggregate functions"
         } else if !level.windows.is_empty() {
             "window functions"
-        } else if level.in_targets.is_some() {
+        } else if level.target_srf.is_some() {
             "set-returning functions in the target list"
         } else {
             return Ok(());
@@ -550,7 +559,7 @@ impl Lowering<'_> {
             "0A000",
             format!(
                 "{} is not allowed with {with}",
-                locks::name_of(lock.strength)
+                locks::clause_name(lock.strength)
             ),
         ))
     }
@@ -614,7 +623,10 @@ fn nullable_entries(from: &From) -> Vec<usize> {
     out
 }
 
-fn refuse_options(options: &ast::WildcardAdditionalOptions, at: usize) -> Result<(), DbError> {
+fn reject_wildcard_options(
+    options: &ast::WildcardAdditionalOptions,
+    at: usize,
+) -> Result<(), DbError> {
     let ast::WildcardAdditionalOptions {
         wildcard_token: _,
         opt_ilike,
@@ -630,11 +642,11 @@ fn refuse_options(options: &ast::WildcardAdditionalOptions, at: usize) -> Result
         || opt_replace.is_some()
         || opt_rename.is_some()
         || opt_alias.is_some();
-    absent(any, "options of *", at)
+    reject_if(any, "options of *", at)
 }
 
 /// What other products have in a `SELECT`.
-fn refuse_foreign(select: &ast::Select, at: usize) -> Result<(), DbError> {
+fn reject_unsupported_clauses(select: &ast::Select, at: usize) -> Result<(), DbError> {
     let ast::Select {
         select_token: _,
         optimizer_hints,
@@ -663,20 +675,20 @@ fn refuse_foreign(select: &ast::Select, at: usize) -> Result<(), DbError> {
     } = select;
     // Hints are comments for PostgreSQL.
     let _ = optimizer_hints;
-    absent(select_modifiers.is_some(), "modifiers of SELECT", at)?;
-    absent(top.is_some(), "TOP", at)?;
-    absent(exclude.is_some(), "EXCLUDE", at)?;
-    absent(into.is_some(), "SELECT INTO", at)?;
-    absent(!lateral_views.is_empty(), "LATERAL VIEW", at)?;
-    absent(prewhere.is_some(), "PREWHERE", at)?;
-    absent(!connect_by.is_empty(), "CONNECT BY", at)?;
-    absent(!cluster_by.is_empty(), "CLUSTER BY", at)?;
-    absent(!distribute_by.is_empty(), "DISTRIBUTE BY", at)?;
-    absent(!sort_by.is_empty(), "SORT BY", at)?;
-    absent(!named_window.is_empty(), "WINDOW", at)?;
-    absent(qualify.is_some(), "QUALIFY", at)?;
-    absent(value_table_mode.is_some(), "SELECT AS VALUE", at)?;
-    absent(
+    reject_if(select_modifiers.is_some(), "modifiers of SELECT", at)?;
+    reject_if(top.is_some(), "TOP", at)?;
+    reject_if(exclude.is_some(), "EXCLUDE", at)?;
+    reject_if(into.is_some(), "SELECT INTO", at)?;
+    reject_if(!lateral_views.is_empty(), "LATERAL VIEW", at)?;
+    reject_if(prewhere.is_some(), "PREWHERE", at)?;
+    reject_if(!connect_by.is_empty(), "CONNECT BY", at)?;
+    reject_if(!cluster_by.is_empty(), "CLUSTER BY", at)?;
+    reject_if(!distribute_by.is_empty(), "DISTRIBUTE BY", at)?;
+    reject_if(!sort_by.is_empty(), "SORT BY", at)?;
+    reject_if(!named_window.is_empty(), "WINDOW", at)?;
+    reject_if(qualify.is_some(), "QUALIFY", at)?;
+    reject_if(value_table_mode.is_some(), "SELECT AS VALUE", at)?;
+    reject_if(
         *flavor != ast::SelectFlavor::Standard,
         "FROM before SELECT",
         at,

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{self, Expr, SelectItem, Visit, Visitor};
 
 /// Whether a function returns a set of single values.
-pub(super) fn is_column(name: &str) -> bool {
+pub(super) fn returns_scalar_set(name: &str) -> bool {
     matches!(
         name,
         "generate_series"
@@ -26,7 +26,7 @@ pub(super) fn is_column(name: &str) -> bool {
 
 /// Whether a function returns a set.
 pub(super) fn returns_set(name: &str) -> bool {
-    is_column(name)
+    returns_scalar_set(name)
         || matches!(
             name,
             "generate_subscripts"
@@ -46,7 +46,7 @@ pub(super) fn returns_set(name: &str) -> bool {
 }
 
 /// The same query with the function in `FROM`, if it has one and may be written so.
-pub(super) fn moved_into_from(
+pub(super) fn move_srf_into_from(
     select: &ast::Select,
     is_set: &dyn Fn(&ast::ObjectName) -> bool,
 ) -> Option<ast::Select> {
@@ -55,10 +55,10 @@ pub(super) fn moved_into_from(
     if !select.from.is_empty() || !plain || select.having.is_some() || select.distinct.is_some() {
         return None;
     }
-    if let Some(moved) = arrays_moved(select) {
+    if let Some(moved) = move_unnests_into_from(select) {
         return Some(moved);
     }
-    let mut count = Functions::default();
+    let mut count = CallCounter::default();
     let _ = select.projection.visit(&mut count);
     if count.functions != 1 || count.queries != 0 {
         return None;
@@ -66,7 +66,7 @@ pub(super) fn moved_into_from(
     let mut moved = select.clone();
     let function = moved.projection.iter_mut().find_map(|item| match item {
         SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
-            take(expr, is_set)
+            extract_srf(expr, is_set)
         }
         _ => None,
     })?;
@@ -79,7 +79,7 @@ pub(super) fn moved_into_from(
 
 /// The same query with all its `unnest(array)` in one `unnest(array, ..)` in `FROM`: several sets of a select
 /// list advance together, and short ones are filled with NULL, as those of one such function do.
-fn arrays_moved(select: &ast::Select) -> Option<ast::Select> {
+fn move_unnests_into_from(select: &ast::Select) -> Option<ast::Select> {
     let mut moved = select.clone();
     let (mut arrays, mut columns) = (Vec::new(), Vec::new());
     let mut conditional = false;
@@ -89,7 +89,7 @@ fn arrays_moved(select: &ast::Select) -> Option<ast::Select> {
             _ => false,
         };
         let _ = ast::visit_expressions_mut(item, |expr: &mut Expr| {
-            if let Some(array) = unnested(expr) {
+            if let Some(array) = unnest_argument(expr) {
                 let name = ast::Ident::new(format!("unnest {}", arrays.len()));
                 let name = ast::Ident::with_quote('"', name.value);
                 columns.push(ast::TableAliasColumnDef {
@@ -146,7 +146,7 @@ fn arrays_moved(select: &ast::Select) -> Option<ast::Select> {
 }
 
 /// The array of a plain `unnest(array)`.
-fn unnested(expr: &Expr) -> Option<Expr> {
+fn unnest_argument(expr: &Expr) -> Option<Expr> {
     let Expr::Function(function) = expr else {
         return None;
     };
@@ -166,16 +166,21 @@ fn unnested(expr: &Expr) -> Option<Expr> {
 fn is_named_after_unnest(expr: &Expr) -> bool {
     match expr {
         Expr::Cast { expr, .. } | Expr::Nested(expr) => is_named_after_unnest(expr),
-        other => unnested(other).is_some(),
+        other => unnest_argument(other).is_some(),
     }
 }
 
 /// Replaces the function in an expression by a column of its name; gives the function.
-fn take(expr: &mut Expr, is_set: &dyn Fn(&ast::ObjectName) -> bool) -> Option<ast::TableFactor> {
+fn extract_srf(
+    expr: &mut Expr,
+    is_set: &dyn Fn(&ast::ObjectName) -> bool,
+) -> Option<ast::TableFactor> {
     match expr {
-        Expr::BinaryOp { left, right, .. } => take(left, is_set).or_else(|| take(right, is_set)),
+        Expr::BinaryOp { left, right, .. } => {
+            extract_srf(left, is_set).or_else(|| extract_srf(right, is_set))
+        }
         Expr::UnaryOp { expr, .. } | Expr::Nested(expr) | Expr::Cast { expr, .. } => {
-            take(expr, is_set)
+            extract_srf(expr, is_set)
         }
         Expr::Function(function) => {
             let name = function.name.0.last()?.as_ident()?.clone();
@@ -212,12 +217,12 @@ fn take(expr: &mut Expr, is_set: &dyn Fn(&ast::ObjectName) -> bool) -> Option<as
 
 /// Counts what else a select list calls.
 #[derive(Default)]
-struct Functions {
+struct CallCounter {
     functions: usize,
     queries: usize,
 }
 
-impl Visitor for Functions {
+impl Visitor for CallCounter {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {

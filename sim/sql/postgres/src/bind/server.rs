@@ -12,35 +12,35 @@ const OPERATORS: &str = include_str!("builtin_operators.txt");
 
 /// Whether the server has a function that takes arguments of these types.
 pub(super) fn has_function(name: &str, types: &[String]) -> bool {
-    lines(FUNCTIONS, name).any(|line| {
-        let (wanted, defaults) = line.split_once('\t').unwrap_or((line, "0"));
-        let wanted: Vec<&str> = wanted.split(',').filter(|t| !t.is_empty()).collect();
-        let least = wanted.len() - defaults.parse::<usize>().unwrap_or(0);
-        (least..=wanted.len()).contains(&types.len())
+    signatures(FUNCTIONS, name).any(|line| {
+        let (declared, defaults) = line.split_once('\t').unwrap_or((line, "0"));
+        let declared: Vec<&str> = declared.split(',').filter(|t| !t.is_empty()).collect();
+        let least = declared.len() - defaults.parse::<usize>().unwrap_or(0);
+        (least..=declared.len()).contains(&types.len())
             && types
                 .iter()
-                .zip(wanted)
-                .all(|(have, want)| fits(have, want))
+                .zip(declared)
+                .all(|(have, want)| is_implicitly_coercible(have, want))
     })
 }
 
 /// Whether the server has an operator for operands of these types, an open one standing for any.
 pub(super) fn has_operator(symbol: &str, left: &str, right: &str) -> bool {
-    let open = |have: &str, want: &str| have == want || have == "unknown";
-    lines(OPERATORS, symbol)
+    let accepts = |have: &str, want: &str| have == want || have == "unknown";
+    signatures(OPERATORS, symbol)
         .filter_map(|line| line.split_once('\t'))
-        .any(|(l, r)| open(left, l) && open(right, r))
+        .any(|(l, r)| accepts(left, l) && accepts(right, r))
 }
 
 /// What follows the name in the lines of a list that begin with it.
-fn lines<'a>(list: &'static str, name: &'a str) -> impl Iterator<Item = &'static str> + 'a {
+fn signatures<'a>(list: &'static str, name: &'a str) -> impl Iterator<Item = &'static str> + 'a {
     list.lines()
         .filter_map(move |line| line.strip_prefix(name)?.strip_prefix('\t'))
 }
 
 /// Whether a value of one type is taken for another without being asked for: the casts that `pg_cast`
 /// calls implicit, and the types that stand for many.
-fn fits(have: &str, want: &str) -> bool {
+fn is_implicitly_coercible(have: &str, want: &str) -> bool {
     if have == want || have == "unknown" {
         return true;
     }

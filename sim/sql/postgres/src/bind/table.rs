@@ -6,22 +6,22 @@ use rowlock_model::{DbError, Value};
 use sqlparser::ast;
 use sqlparser::ast::{ColumnOption, TableConstraint};
 
-use super::ddl::{done, plain_column};
-use super::from::name_place;
-use super::names::{Level, Place};
-use super::{Lowered, Lowering, absent, error, ident, place, unsupported};
+use super::ddl::{bound_ddl, plain_column};
+use super::from::name_offset;
+use super::names::{ExprContext, Level};
+use super::{Binder, BoundStatement, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::control::TableLockMode;
 use crate::parse::tokens::start_of;
 use crate::plan::catalog::TEMPORARY;
 use crate::plan::catalog::{
-    Action, Check, Column, Identity, Index, IndexKey, IndexMethod, OnCommit, RelationId, Sequence,
-    Table,
+    Check, Column, Identity, Index, IndexKey, IndexMethod, OnCommit, ReferentialAction, RelationId,
+    Sequence, Table,
 };
 use crate::plan::ddl::{Ddl, NewForeignKey};
 use crate::plan::expr::{Expr, HostFunction, Volatility};
-use crate::plan::qualified::full;
+use crate::plan::qualified::full_name;
 use crate::plan::types::coerce::{Context, can_coerce};
-use crate::plan::types::{Declared, Type};
+use crate::plan::types::{DeclaredType, Type};
 use crate::plan::walk;
 
 /// A table under construction.
@@ -30,12 +30,12 @@ pub(super) struct NewTable {
     pub(super) foreign_keys: Vec<NewForeignKey>,
     pub(super) sequences: Vec<Sequence>,
     /// Names of constraints and indexes that are taken.
-    taken: Vec<String>,
+    used_names: Vec<String>,
 }
 
 impl NewTable {
     /// Starts from a table; `name` names constraints.
-    pub(super) fn of(table: Table) -> NewTable {
+    pub(super) fn new(table: Table) -> NewTable {
         let taken = table
             .indexes
             .iter()
@@ -47,31 +47,34 @@ impl NewTable {
             table,
             foreign_keys: Vec::new(),
             sequences: Vec::new(),
-            taken,
+            used_names: taken,
         }
     }
 }
 
 /// A constraint found at a column, to be made when all columns are known.
-struct Pending<'a> {
+struct PendingConstraint<'a> {
     name: Option<String>,
     column: usize,
     option: &'a ColumnOption,
 }
 
-impl Lowering<'_> {
-    pub(super) fn create_table(&mut self, create: &ast::CreateTable) -> Result<Lowered, DbError> {
-        let at = name_place(&create.name, self.begin);
-        refuse_foreign(create, at)?;
+impl Binder<'_> {
+    pub(super) fn create_table(
+        &mut self,
+        create: &ast::CreateTable,
+    ) -> Result<BoundStatement, DbError> {
+        let at = name_offset(&create.name, self.begin);
+        reject_unsupported_options(create, at)?;
         let (schema, name) = match create.temporary {
             true => self.temporary_name(&create.name, at)?,
             false => self.new_name(&create.name, at)?,
         };
-        let mut new = NewTable::of(Table {
+        let mut new = NewTable::new(Table {
             schema,
             on_commit: match create.on_commit {
-                None | Some(ast::OnCommit::PreserveRows) => OnCommit::Keep,
-                Some(ast::OnCommit::DeleteRows) => OnCommit::Empty,
+                None | Some(ast::OnCommit::PreserveRows) => OnCommit::PreserveRows,
+                Some(ast::OnCommit::DeleteRows) => OnCommit::DeleteRows,
                 Some(ast::OnCommit::Drop) => OnCommit::Drop,
             },
             fillfactor: fill_factor(&create.table_options, at)?,
@@ -79,7 +82,7 @@ impl Lowering<'_> {
         });
         // Each session sees its own children only.
         let inherits = create.inherits.is_some() || create.partition_of.is_some();
-        absent(
+        reject_if(
             create.temporary && inherits,
             "a temporary table that inherits",
             at,
@@ -89,7 +92,7 @@ impl Lowering<'_> {
         }
         if let Some(parent) = &create.partition_of {
             let plain = create.columns.is_empty() && create.constraints.is_empty();
-            absent(!plain, "columns and constraints with PARTITION OF", at)?;
+            reject_if(!plain, "columns and constraints with PARTITION OF", at)?;
             self.partition_of(&mut new, parent, create.for_values.as_ref())?;
         }
         if let Some(like) = &create.like {
@@ -100,15 +103,16 @@ impl Lowering<'_> {
             self.new_column(&mut new, def, &mut pending)?;
         }
         // A foreign key may refer to a key of the same table that is written after it.
-        let refers = |pending: &Pending<'_>| matches!(pending.option, ColumnOption::ForeignKey(_));
-        let (referring, pending) = pending.into_iter().partition(refers);
+        let is_foreign_key =
+            |pending: &PendingConstraint<'_>| matches!(pending.option, ColumnOption::ForeignKey(_));
+        let (referring, pending) = pending.into_iter().partition(is_foreign_key);
         self.pending_constraints(&mut new, pending)?;
-        let refers = |c: &&TableConstraint| matches!(c, TableConstraint::ForeignKey(_));
-        for constraint in create.constraints.iter().filter(|c| !refers(c)) {
+        let is_foreign_key = |c: &&TableConstraint| matches!(c, TableConstraint::ForeignKey(_));
+        for constraint in create.constraints.iter().filter(|c| !is_foreign_key(c)) {
             self.table_constraint(&mut new, constraint)?;
         }
         self.pending_constraints(&mut new, referring)?;
-        for constraint in create.constraints.iter().filter(refers) {
+        for constraint in create.constraints.iter().filter(is_foreign_key) {
             self.table_constraint(&mut new, constraint)?;
         }
         if let Some(tree) = &create.partition_by {
@@ -131,7 +135,7 @@ impl Lowering<'_> {
             if_not_exists: create.if_not_exists,
             fill,
         };
-        Ok(done(ddl, tag))
+        Ok(bound_ddl(ddl, tag))
     }
 
     /// The name of a temporary table, in the schema for those of the session.
@@ -157,7 +161,7 @@ impl Lowering<'_> {
         query: &ast::Query,
     ) -> Result<crate::plan::query::Query, DbError> {
         let query = self.query(query, &[])?;
-        absent(
+        reject_if(
             !new.table.columns.is_empty(),
             "column names with AS",
             self.begin,
@@ -165,7 +169,7 @@ impl Lowering<'_> {
         for column in &query.columns {
             new.table
                 .columns
-                .push(plain(&column.name, column.ty.into()));
+                .push(bare_column(&column.name, column.ty.into()));
         }
         Ok(query)
     }
@@ -175,7 +179,7 @@ impl Lowering<'_> {
         &mut self,
         new: &mut NewTable,
         def: &'a ast::ColumnDef,
-        pending: &mut Vec<Pending<'a>>,
+        pending: &mut Vec<PendingConstraint<'a>>,
     ) -> Result<(), DbError> {
         let ast::ColumnDef {
             name,
@@ -202,9 +206,9 @@ impl Lowering<'_> {
             None => self.data_type(data_type, at)?,
         };
         let index = new.table.columns.len();
-        new.table.columns.push(plain(&folded, declared));
+        new.table.columns.push(bare_column(&folded, declared));
         if let Some(ty) = serial {
-            self.own_sequence(new, index, ty, &[])?;
+            self.add_owned_sequence(new, index, ty, &[])?;
         }
         for ast::ColumnOptionDef { name, option } in options {
             let name = name.as_ref().map(ident);
@@ -217,7 +221,7 @@ impl Lowering<'_> {
                 }
                 ColumnOption::Collation(collation) => {
                     let plain = matches!(collation.to_string().trim_matches('"'), "C" | "POSIX");
-                    absent(!plain, "collations other than C", at)?;
+                    reject_if(!plain, "collations other than C", at)?;
                 }
                 ColumnOption::Generated {
                     generated_as,
@@ -234,14 +238,14 @@ impl Lowering<'_> {
                         }
                     };
                     let options = sequence_options.as_deref().unwrap_or_default();
-                    self.own_sequence(new, index, declared.ty, options)?;
+                    self.add_owned_sequence(new, index, declared.ty, options)?;
                     new.table.columns[index].identity = Some(identity);
                 }
                 ColumnOption::PrimaryKey(_)
                 | ColumnOption::Unique(_)
                 | ColumnOption::ForeignKey(_)
                 | ColumnOption::Check(_)
-                | ColumnOption::Generated { .. } => pending.push(Pending {
+                | ColumnOption::Generated { .. } => pending.push(PendingConstraint {
                     name,
                     column: index,
                     option,
@@ -253,14 +257,14 @@ impl Lowering<'_> {
     }
 
     /// The sequence of a serial or identity column, and the default that draws from it.
-    fn own_sequence(
+    fn add_owned_sequence(
         &mut self,
         new: &mut NewTable,
         column: usize,
         ty: Type,
         options: &[ast::SequenceOptions],
     ) -> Result<(), DbError> {
-        let name = self.free_name(
+        let name = self.choose_name(
             new,
             &format!("{}_{}_seq", new.table.name, new.table.columns[column].name),
         );
@@ -268,7 +272,10 @@ impl Lowering<'_> {
         sequence.owner = Some((RelationId(0), column));
         let mut next = Expr::Host {
             function: HostFunction::NextVal,
-            args: vec![Expr::Const(Value::text(full(&new.table.schema, &name)))],
+            args: vec![Expr::Const(Value::text(full_name(
+                &new.table.schema,
+                &name,
+            )))],
         };
         if ty != Type::Int8 {
             next = Expr::Cast {
@@ -295,38 +302,42 @@ impl Lowering<'_> {
         column: &Column,
         tree: &ast::Expr,
     ) -> Result<Expr, DbError> {
-        let at = place(tree, self.begin);
-        self.in_level(Level::new(Place::Clause("DEFAULT expressions")), |this| {
-            let typed = this.expr(tree).map_err(|e| match (&*e.code, tree) {
-                ("42703", ast::Expr::Identifier(_)) => {
-                    DbError::postgres("0A000", "cannot use column reference in DEFAULT expression")
-                        .at(at)
-                }
-                _ => e,
-            })?;
-            let ty = typed.ty;
-            match this.coerce(typed, column.declared, Context::Assignment)? {
-                Some(typed) => Ok(typed.expr),
-                None => error(
-                    "42804",
-                    format!(
-                        "column \"{}\" is of type {} but default expression is of type {}",
-                        column.name,
-                        this.type_name(column.declared.ty),
-                        this.type_name(ty)
+        let at = start_offset(tree, self.begin);
+        self.in_level(
+            Level::new(ExprContext::Clause("DEFAULT expressions")),
+            |this| {
+                let typed = this.expr(tree).map_err(|e| match (&*e.code, tree) {
+                    ("42703", ast::Expr::Identifier(_)) => DbError::postgres(
+                        "0A000",
+                        "cannot use column reference in DEFAULT expression",
+                    )
+                    .at(at),
+                    _ => e,
+                })?;
+                let ty = typed.ty;
+                match this.coerce(typed, column.declared, Context::Assignment)? {
+                    Some(typed) => Ok(typed.expr),
+                    None => error(
+                        "42804",
+                        format!(
+                            "column \"{}\" is of type {} but default expression is of type {}",
+                            column.name,
+                            this.type_name(column.declared.ty),
+                            this.type_name(ty)
+                        ),
+                        at,
                     ),
-                    at,
-                ),
-            }
-        })
+                }
+            },
+        )
     }
 
     fn pending_constraints(
         &mut self,
         new: &mut NewTable,
-        pending: Vec<Pending<'_>>,
+        pending: Vec<PendingConstraint<'_>>,
     ) -> Result<(), DbError> {
-        for Pending {
+        for PendingConstraint {
             name,
             column,
             option,
@@ -335,16 +346,16 @@ impl Lowering<'_> {
             match option {
                 ColumnOption::PrimaryKey(key) => {
                     let spec = KeySpec::primary(key, self.begin)?;
-                    self.key(new, spec.or_column(name, column))?;
+                    self.key_constraint(new, spec.for_column(name, column))?;
                 }
                 ColumnOption::Unique(key) => {
                     let spec = KeySpec::unique(key, self.begin)?;
-                    self.key(new, spec.or_column(name, column))?;
+                    self.key_constraint(new, spec.for_column(name, column))?;
                 }
                 ColumnOption::ForeignKey(key) => {
                     self.foreign_key(new, key, name, Some(column))?;
                 }
-                ColumnOption::Check(check) => self.check(new, check, name)?,
+                ColumnOption::Check(check) => self.check_constraint(new, check, name)?,
                 ColumnOption::Generated {
                     generated_as: _,
                     sequence_options: None,
@@ -352,8 +363,8 @@ impl Lowering<'_> {
                     generation_expr_mode: Some(ast::GeneratedExpressionMode::Stored),
                     generated_keyword: _,
                 } => {
-                    let at = place(tree, self.begin);
-                    let typed = self.over_row(&new.table, "column generation expressions", tree)?;
+                    let at = start_offset(tree, self.begin);
+                    let typed = self.row_expr(&new.table, "column generation expressions", tree)?;
                     let target = new.table.columns[column].declared;
                     let Some(typed) = self.coerce(typed, target, Context::Assignment)? else {
                         return unsupported("a generated column of another type", at);
@@ -370,14 +381,14 @@ impl Lowering<'_> {
     }
 
     /// An expression over a row of the table at entry 0.
-    pub(super) fn over_row(
+    pub(super) fn row_expr(
         &mut self,
         table: &Table,
-        what: &'static str,
+        description: &'static str,
         tree: &ast::Expr,
     ) -> Result<super::Typed, DbError> {
         let table = Arc::new(table.clone());
-        self.in_level(Level::new(Place::Clause(what)), |this| {
+        self.in_level(Level::new(ExprContext::Clause(description)), |this| {
             let at = this.begin;
             let (_, names) = this.table_item(&table, &table.name.clone(), None, at)?;
             this.level().names = names;
@@ -393,14 +404,14 @@ impl Lowering<'_> {
         match constraint {
             TableConstraint::PrimaryKey(key) => {
                 let spec = KeySpec::primary(key, self.begin)?;
-                self.key(new, spec)
+                self.key_constraint(new, spec)
             }
             TableConstraint::Unique(key) => {
                 let spec = KeySpec::unique(key, self.begin)?;
-                self.key(new, spec)
+                self.key_constraint(new, spec)
             }
             TableConstraint::ForeignKey(key) => self.foreign_key(new, key, None, None),
-            TableConstraint::Check(check) => self.check(new, check, None),
+            TableConstraint::Check(check) => self.check_constraint(new, check, None),
             TableConstraint::Exclude(exclude) => self.exclusion(new, exclude),
             TableConstraint::PrimaryKeyUsingIndex(_) | TableConstraint::UniqueUsingIndex(_) => {
                 unsupported("USING INDEX", self.begin)
@@ -412,7 +423,7 @@ impl Lowering<'_> {
     }
 
     /// A primary key or unique constraint.
-    fn key(&mut self, new: &mut NewTable, spec: KeySpec) -> Result<(), DbError> {
+    fn key_constraint(&mut self, new: &mut NewTable, spec: KeySpec) -> Result<(), DbError> {
         if spec.primary && new.table.indexes.iter().any(|i| i.primary) {
             return error(
                 "42P16",
@@ -447,10 +458,10 @@ impl Lowering<'_> {
         };
         let name = match spec.name {
             Some(name) => {
-                new.taken.push(name.clone());
+                new.used_names.push(name.clone());
                 name
             }
-            None => self.free_name(new, &base),
+            None => self.choose_name(new, &base),
         };
         new.table.indexes.push(Index {
             id: RelationId(0),
@@ -464,7 +475,7 @@ impl Lowering<'_> {
             deferrable: spec.deferrable,
             deferred: spec.deferred,
             predicate: None,
-            built_with: None,
+            entries_at_build: None,
             predicate_text: None,
             parent: None,
         });
@@ -485,7 +496,7 @@ impl Lowering<'_> {
         }
     }
 
-    fn check(
+    fn check_constraint(
         &mut self,
         new: &mut NewTable,
         check: &ast::CheckConstraint,
@@ -497,8 +508,8 @@ impl Lowering<'_> {
             no_inherit: _,
             enforced,
         } = check;
-        absent(enforced.is_some(), "ENFORCED", self.begin)?;
-        let typed = self.over_row(&new.table, "check constraints", expr)?;
+        reject_if(enforced.is_some(), "ENFORCED", self.begin)?;
+        let typed = self.row_expr(&new.table, "check constraints", expr)?;
         let condition = self.condition(typed, "CHECK")?;
         let mut columns: Vec<u32> = Vec::new();
         walk::expr(&mut condition.clone(), 0, &mut |e, _| {
@@ -518,7 +529,7 @@ impl Lowering<'_> {
         };
         let name = match name.or(own_name.as_ref().map(ident)) {
             Some(name) => name,
-            None => self.free_name(new, &base),
+            None => self.choose_name(new, &base),
         };
         new.table.checks.push(Check {
             name: name.into(),
@@ -548,9 +559,9 @@ impl Lowering<'_> {
             match_kind,
             characteristics,
         } = key;
-        let at = name_place(foreign_table, self.begin);
-        absent(index_name.is_some(), "an index name here", at)?;
-        absent(
+        let at = name_offset(foreign_table, self.begin);
+        reject_if(index_name.is_some(), "an index name here", at)?;
+        reject_if(
             matches!(match_kind, Some(ast::ConstraintReferenceMatchKind::Partial)),
             "MATCH PARTIAL",
             at,
@@ -576,12 +587,12 @@ impl Lowering<'_> {
             }
         }
         let (schema, parent_name) = self.split_name(foreign_table, at)?;
-        let itself = *parent_name == *new.table.name
+        let is_self_reference = *parent_name == *new.table.name
             && schema.is_none_or(|schema| *schema == *new.table.schema);
-        let parent = if itself {
+        let parent = if is_self_reference {
             None
         } else {
-            Some(self.changed_table(foreign_table, TableLockMode::ShareRowExclusive)?)
+            Some(self.ddl_target(foreign_table, TableLockMode::ShareRowExclusive)?)
         };
         let target: &Table = parent.as_deref().unwrap_or(&new.table);
         let (parent_columns, parent_index) =
@@ -614,7 +625,7 @@ impl Lowering<'_> {
         let (deferrable, deferred) = deferral(characteristics.as_ref(), at)?;
         let name = match name {
             Some(name) => name,
-            None => self.free_name(new, &base),
+            None => self.choose_name(new, &base),
         };
         new.foreign_keys.push(NewForeignKey {
             name: name.into(),
@@ -705,10 +716,11 @@ impl Lowering<'_> {
     }
 
     /// A name that is not taken yet, numbered if need be.
-    pub(super) fn free_name(&self, new: &mut NewTable, base: &str) -> String {
+    pub(super) fn choose_name(&self, new: &mut NewTable, base: &str) -> String {
         let taken = |name: &str| {
             let schema = Some(&*new.table.schema);
-            new.taken.iter().any(|t| t == name) || self.catalog.relation(schema, name).is_some()
+            new.used_names.iter().any(|t| t == name)
+                || self.catalog.relation(schema, name).is_some()
         };
         let mut name = base.to_owned();
         let mut number = 0;
@@ -716,11 +728,14 @@ impl Lowering<'_> {
             number += 1;
             name = format!("{base}{number}");
         }
-        new.taken.push(name.clone());
+        new.used_names.push(name.clone());
         name
     }
 
-    pub(super) fn create_index(&mut self, create: &ast::CreateIndex) -> Result<Lowered, DbError> {
+    pub(super) fn create_index(
+        &mut self,
+        create: &ast::CreateIndex,
+    ) -> Result<BoundStatement, DbError> {
         let ast::CreateIndex {
             name,
             table_name,
@@ -737,22 +752,22 @@ impl Lowering<'_> {
             index_options,
             alter_options,
         } = create;
-        let at = name_place(table_name, self.begin);
+        let at = name_offset(table_name, self.begin);
         let method = index_method(using.as_ref(), with, at)?;
-        absent(*r#async, "ASYNC", at)?;
-        absent(
+        reject_if(*r#async, "ASYNC", at)?;
+        reject_if(
             matches!(nulls_distinct, Some(false)),
             "NULLS NOT DISTINCT",
             at,
         )?;
         let foreign = !index_options.is_empty() || !alter_options.is_empty();
-        absent(foreign, "options of the index", at)?;
+        reject_if(foreign, "options of the index", at)?;
         let mode = match concurrently {
             true => TableLockMode::ShareUpdateExclusive,
             false => TableLockMode::Share,
         };
-        let table = self.changed_table(table_name, mode)?;
-        absent(
+        let table = self.ddl_target(table_name, mode)?;
+        reject_if(
             table.partitioned.is_some(),
             "CREATE INDEX on a partitioned table",
             at,
@@ -780,18 +795,18 @@ impl Lowering<'_> {
         }
         let filter = match predicate {
             Some(tree) => {
-                let typed = self.over_row(&table, "index predicates", tree)?;
+                let typed = self.row_expr(&table, "index predicates", tree)?;
                 let expr = self.condition(typed, "WHERE")?;
-                absent(
+                reject_if(
                     calls_with_constants(&expr),
                     "an index predicate that calls a function with constants",
-                    place(tree, at),
+                    start_offset(tree, at),
                 )?;
                 if walk::volatility(&expr) != Volatility::Immutable {
                     return error(
                         "42P17",
                         "functions in index predicate must be marked IMMUTABLE",
-                        place(tree, at),
+                        start_offset(tree, at),
                     );
                 }
                 Some(expr)
@@ -801,9 +816,9 @@ impl Lowering<'_> {
         let name = match name {
             Some(name) => self.split_name(name, at)?.1,
             None => {
-                let mut new = NewTable::of((*table).clone());
+                let mut new = NewTable::new((*table).clone());
                 let base = format!("{}_{}_idx", table.name, parts.join("_"));
-                self.free_name(&mut new, &base)
+                self.choose_name(&mut new, &base)
             }
         };
         let index = Index {
@@ -817,7 +832,7 @@ impl Lowering<'_> {
             constraint: false,
             deferrable: false,
             deferred: false,
-            built_with: None,
+            entries_at_build: None,
             predicate_text: predicate.as_ref().map(|p| p.to_string().into()),
             predicate: filter,
             parent: None,
@@ -828,7 +843,7 @@ impl Lowering<'_> {
             if_not_exists: *if_not_exists,
             concurrently: *concurrently,
         };
-        Ok(done(ddl, "CREATE INDEX"))
+        Ok(bound_ddl(ddl, "CREATE INDEX"))
     }
 
     /// A key of an index, and what it adds to a generated name.
@@ -839,15 +854,15 @@ impl Lowering<'_> {
         is_gin: bool,
         at: usize,
     ) -> Result<(IndexKey, String), DbError> {
-        let class = column.operator_class.as_ref().map(ident_of);
+        let class = column.operator_class.as_ref().map(last_ident);
         let known = match &class {
             None => true,
             // By them, too, an index on jsonb is never searched here.
             Some(class) => matches!(class.as_str(), "jsonb_ops" | "jsonb_path_ops") && is_gin,
         };
-        absent(!known, "this operator class", at)?;
-        let typed = self.over_row(table, "index expressions", &column.column.expr)?;
-        let part = super::column::name_of(&column.column.expr);
+        reject_if(!known, "this operator class", at)?;
+        let typed = self.row_expr(table, "index expressions", &column.column.expr)?;
+        let part = super::column::column_name(&column.column.expr);
         let part = if part == "?column?" {
             "expr".to_owned()
         } else {
@@ -857,7 +872,7 @@ impl Lowering<'_> {
             return error(
                 "42P17",
                 "functions in index expression must be marked IMMUTABLE",
-                place(&column.column.expr, at),
+                start_offset(&column.column.expr, at),
             );
         }
         let options = &column.column.options;
@@ -905,8 +920,8 @@ fn index_method(
             return Err(DbError::postgres("42704", message));
         }
         Some(other) => {
-            let what = format!("{} indexes", other.to_string().to_lowercase());
-            return unsupported(what, at);
+            let description = format!("{} indexes", other.to_string().to_lowercase());
+            return unsupported(description, at);
         }
     };
     for parameter in with {
@@ -942,8 +957,8 @@ fn check_method(
         IndexMethod::Hash { .. } => "hash",
         IndexMethod::Gin { .. } => "gin",
     };
-    let lacks = |what: &str| {
-        let message = format!("access method \"{name}\" does not support {what}");
+    let lacks = |description: &str| {
+        let message = format!("access method \"{name}\" does not support {description}");
         Err(DbError::postgres("0A000", message))
     };
     if create.unique {
@@ -1008,7 +1023,7 @@ impl KeySpec {
             characteristics,
         } = key;
         let foreign = index_name.is_some() || index_type.is_some() || !index_options.is_empty();
-        absent(foreign, "options of the primary key", at)?;
+        reject_if(foreign, "options of the primary key", at)?;
         KeySpec::new(
             true,
             name.as_ref(),
@@ -1035,9 +1050,9 @@ impl KeySpec {
             || index_type.is_some()
             || !index_options.is_empty()
             || *index_type_display != ast::KeyOrIndexDisplay::None;
-        absent(foreign, "options of the constraint", at)?;
+        reject_if(foreign, "options of the constraint", at)?;
         let not_distinct = *nulls_distinct == ast::NullsDistinctOption::NotDistinct;
-        absent(not_distinct, "NULLS NOT DISTINCT", at)?;
+        reject_if(not_distinct, "NULLS NOT DISTINCT", at)?;
         KeySpec::new(
             false,
             name.as_ref(),
@@ -1059,7 +1074,10 @@ impl KeySpec {
         let mut named = Vec::with_capacity(columns.len());
         for column in columns {
             match plain_column(column) {
-                Some(name) => named.push(KeyColumn::Named(name, place(&column.column.expr, at))),
+                Some(name) => named.push(KeyColumn::Named(
+                    name,
+                    start_offset(&column.column.expr, at),
+                )),
                 None => return error("42601", "syntax error in a key", at),
             }
         }
@@ -1075,7 +1093,7 @@ impl KeySpec {
     }
 
     /// For a constraint written at a column.
-    fn or_column(mut self, name: Option<String>, column: usize) -> KeySpec {
+    fn for_column(mut self, name: Option<String>, column: usize) -> KeySpec {
         self.name = self.name.or(name);
         if self.columns.is_empty() {
             self.columns = vec![KeyColumn::At(column)];
@@ -1084,7 +1102,7 @@ impl KeySpec {
     }
 }
 
-pub(super) fn plain(name: &str, declared: Declared) -> Column {
+pub(super) fn bare_column(name: &str, declared: DeclaredType) -> Column {
     Column {
         name: name.into(),
         declared,
@@ -1111,13 +1129,13 @@ fn index_key(column: usize, ty: Type) -> IndexKey {
     }
 }
 
-fn action(action: Option<&ast::ReferentialAction>) -> Action {
+fn action(action: Option<&ast::ReferentialAction>) -> ReferentialAction {
     match action {
-        None | Some(ast::ReferentialAction::NoAction) => Action::NoAction,
-        Some(ast::ReferentialAction::Restrict) => Action::Restrict,
-        Some(ast::ReferentialAction::Cascade) => Action::Cascade,
-        Some(ast::ReferentialAction::SetNull) => Action::SetNull,
-        Some(ast::ReferentialAction::SetDefault) => Action::SetDefault,
+        None | Some(ast::ReferentialAction::NoAction) => ReferentialAction::NoAction,
+        Some(ast::ReferentialAction::Restrict) => ReferentialAction::Restrict,
+        Some(ast::ReferentialAction::Cascade) => ReferentialAction::Cascade,
+        Some(ast::ReferentialAction::SetNull) => ReferentialAction::SetNull,
+        Some(ast::ReferentialAction::SetDefault) => ReferentialAction::SetDefault,
     }
 }
 
@@ -1134,7 +1152,7 @@ pub(super) fn deferral(
     else {
         return Ok((false, false));
     };
-    absent(enforced.is_some(), "ENFORCED", at)?;
+    reject_if(enforced.is_some(), "ENFORCED", at)?;
     let deferred = matches!(initially, Some(ast::DeferrableInitial::Deferred));
     Ok((deferrable.unwrap_or(deferred), deferred))
 }
@@ -1152,7 +1170,7 @@ pub(super) fn fill_factor(
     let mut factor = None;
     for option in list {
         match option {
-            ast::SqlOption::KeyValue { key, value } => match ident_of(key).as_str() {
+            ast::SqlOption::KeyValue { key, value } => match last_ident(key).as_str() {
                 "fillfactor" => factor = value.to_string().parse().ok(),
                 name if name.starts_with("autovacuum") => {}
                 name => return unsupported(format!("the table option {name}"), at),
@@ -1163,7 +1181,7 @@ pub(super) fn fill_factor(
     Ok(factor)
 }
 
-fn ident_of(name: &ast::ObjectName) -> String {
+fn last_ident(name: &ast::ObjectName) -> String {
     name.0
         .last()
         .and_then(|p| p.as_ident())
@@ -1172,7 +1190,7 @@ fn ident_of(name: &ast::ObjectName) -> String {
 }
 
 /// What other products, or PostgreSQL beyond what is modelled, have in a `CREATE TABLE`.
-fn refuse_foreign(create: &ast::CreateTable, at: usize) -> Result<(), DbError> {
+fn reject_unsupported_options(create: &ast::CreateTable, at: usize) -> Result<(), DbError> {
     let ast::CreateTable {
         or_replace,
         temporary,
@@ -1242,7 +1260,7 @@ fn refuse_foreign(create: &ast::CreateTable, at: usize) -> Result<(), DbError> {
         let message = "ON COMMIT can only be used on temporary tables";
         return Err(DbError::postgres("42P16", message));
     }
-    absent(
+    reject_if(
         matches!(with_data, Some(ast::WithData { data: false, .. })),
         "WITH NO DATA",
         at,
@@ -1302,7 +1320,7 @@ fn refuse_foreign(create: &ast::CreateTable, at: usize) -> Result<(), DbError> {
         || backup.is_some()
         || multiset.is_some()
         || fallback.is_some();
-    absent(flags || options || more, "options of other products", at)
+    reject_if(flags || options || more, "options of other products", at)
 }
 
 /// Whether a function of a user is called with nothing but constants: the server calls it when it

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use sqlparser::ast;
 
-use super::ddl::done;
-use super::from::name_place;
-use super::names::{Level, Place};
-use super::{Lowered, Lowering, absent, error, ident, unsupported};
+use super::ddl::bound_ddl;
+use super::from::name_offset;
+use super::names::{ExprContext, Level};
+use super::{Binder, BoundStatement, error, ident, reject_if, unsupported};
 use crate::parse::control::TableLockMode;
 use crate::parse::trigger;
 use crate::plan::catalog::{Table, Timing, Trigger};
@@ -26,28 +26,28 @@ fn referencing(
     if create.referencing.is_empty() {
         return Ok(());
     }
-    let parted = table.partitioned.is_some() || !table.parents.is_empty();
-    absent(parted, "transition tables of partitioned tables", at)?;
-    let refused = |code: &str, message: &str| Err(DbError::postgres(code, message));
+    let in_hierarchy = table.partitioned.is_some() || !table.parents.is_empty();
+    reject_if(in_hierarchy, "transition tables of partitioned tables", at)?;
+    let reject = |code: &str, message: &str| Err(DbError::postgres(code, message));
     if trigger.timing != Timing::After {
-        return refused(
+        return reject(
             "42P17",
             "transition table name can only be specified for an AFTER trigger",
         );
     }
     if trigger.truncate {
-        return refused(
+        return reject(
             "0A000",
             "TRUNCATE triggers with transition tables are not supported",
         );
     }
     if u8::from(trigger.insert) + u8::from(trigger.update) + u8::from(trigger.delete) > 1 {
         let message = "transition tables cannot be specified for triggers with more than one event";
-        return refused("0A000", message);
+        return reject("0A000", message);
     }
     if !trigger.columns.is_empty() {
         let message = "transition tables cannot be specified for triggers with column lists";
-        return refused("0A000", message);
+        return reject("0A000", message);
     }
     for named in &create.referencing {
         let name = named.transition_relation_name.0.last();
@@ -55,11 +55,11 @@ fn referencing(
         match named.refer_type {
             ast::TriggerReferencingType::NewTable if trigger.delete => {
                 let message = "NEW TABLE can only be specified for an INSERT or UPDATE trigger";
-                return refused("42P17", message);
+                return reject("42P17", message);
             }
             ast::TriggerReferencingType::OldTable if trigger.insert => {
                 let message = "OLD TABLE can only be specified for a DELETE or UPDATE trigger";
-                return refused("42P17", message);
+                return reject("42P17", message);
             }
             ast::TriggerReferencingType::NewTable => trigger.new_table = name,
             ast::TriggerReferencingType::OldTable => trigger.old_table = name,
@@ -68,21 +68,21 @@ fn referencing(
     Ok(())
 }
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// `CREATE TRIGGER`.
     pub(super) fn create_trigger(
         &mut self,
         create: &ast::CreateTrigger,
-    ) -> Result<Lowered, DbError> {
-        let at = name_place(&create.name, self.begin);
+    ) -> Result<BoundStatement, DbError> {
+        let at = name_offset(&create.name, self.begin);
         let plain = !create.or_alter
             && !create.temporary
             && create.referenced_table_name.is_none()
             && !create.statements_as
             && create.statements.is_none()
             && (create.is_constraint || create.characteristics.is_none());
-        absent(!plain, "this form of CREATE TRIGGER", at)?;
-        let table = self.changed_table(&create.table_name, TableLockMode::ShareRowExclusive)?;
+        reject_if(!plain, "this form of CREATE TRIGGER", at)?;
+        let table = self.ddl_target(&create.table_name, TableLockMode::ShareRowExclusive)?;
         let (_, name) = self.split_name(&create.name, at)?;
         let each_row = matches!(
             &create.trigger_object,
@@ -91,7 +91,7 @@ impl Lowering<'_> {
                     | ast::TriggerObjectKind::ForEach(ast::TriggerObject::Row)
             )
         );
-        absent(
+        reject_if(
             each_row && table.partitioned.is_some(),
             "row triggers on partitioned tables",
             at,
@@ -146,7 +146,10 @@ impl Lowering<'_> {
             ));
         }
         let actions = vec![AlterTable::AddTrigger(trigger)];
-        Ok(done(Ddl::AlterTable { table, actions }, "CREATE TRIGGER"))
+        Ok(bound_ddl(
+            Ddl::AlterTable { table, actions },
+            "CREATE TRIGGER",
+        ))
     }
 
     fn trigger_function(
@@ -225,7 +228,7 @@ impl Lowering<'_> {
         at: usize,
     ) -> Result<Expr, DbError> {
         let expr = self.in_level(
-            Level::new(Place::Clause("trigger WHEN conditions")),
+            Level::new(ExprContext::Clause("trigger WHEN conditions")),
             |this| {
                 let (_, old) = this.table_item(table, "old", None, at)?;
                 let (_, new) = this.table_item(table, "new", None, at)?;
@@ -236,21 +239,24 @@ impl Lowering<'_> {
             },
         )?;
         let used = crate::plan::walk::entries_used(&expr);
-        let refused = |message: &str| Err(DbError::postgres("42P17", message));
+        let reject = |message: &str| Err(DbError::postgres("42P17", message));
         if !trigger.each_row && used != 0 {
-            return refused("statement trigger's WHEN condition cannot reference column values");
+            return reject("statement trigger's WHEN condition cannot reference column values");
         }
         if trigger.insert && used & 1 != 0 {
-            return refused("INSERT trigger's WHEN condition cannot reference OLD values");
+            return reject("INSERT trigger's WHEN condition cannot reference OLD values");
         }
         if trigger.delete && used & 2 != 0 {
-            return refused("DELETE trigger's WHEN condition cannot reference NEW values");
+            return reject("DELETE trigger's WHEN condition cannot reference NEW values");
         }
         Ok(expr)
     }
 
     /// `DROP TRIGGER`.
-    pub(super) fn drop_trigger(&mut self, drop: &ast::DropTrigger) -> Result<Lowered, DbError> {
+    pub(super) fn drop_trigger(
+        &mut self,
+        drop: &ast::DropTrigger,
+    ) -> Result<BoundStatement, DbError> {
         let ast::DropTrigger {
             if_exists,
             trigger_name,
@@ -262,7 +268,7 @@ impl Lowering<'_> {
         let Some(table_name) = table_name else {
             return unsupported("DROP TRIGGER without a table", at);
         };
-        let table = self.changed_table(table_name, TableLockMode::AccessShare)?;
+        let table = self.ddl_target(table_name, TableLockMode::AccessShare)?;
         let mut actions = Vec::new();
         if table.triggers.iter().any(|t| *t.name == *name) {
             actions.push(AlterTable::DropTrigger { name: name.into() });
@@ -282,8 +288,11 @@ impl Lowering<'_> {
                 missing: vec![missing.into()],
                 cascade: false,
             };
-            return Ok(done(ddl, "DROP TRIGGER"));
+            return Ok(bound_ddl(ddl, "DROP TRIGGER"));
         }
-        Ok(done(Ddl::AlterTable { table, actions }, "DROP TRIGGER"))
+        Ok(bound_ddl(
+            Ddl::AlterTable { table, actions },
+            "DROP TRIGGER",
+        ))
     }
 }

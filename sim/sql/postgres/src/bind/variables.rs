@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use sqlparser::ast;
 
-use super::{Lowering, Typed, error, ident};
+use super::{Binder, Typed, error, ident};
 use crate::parse::tokens::start_of;
 use crate::plan::expr::Expr;
 use crate::plan::types::Type;
@@ -54,7 +54,7 @@ pub enum VariableKind {
     /// A `record` that nothing was assigned to.
     Unassigned,
     /// The rows that a statement changed, for the function of a trigger: a table, and no value.
-    Rows {
+    TransitionTable {
         /// The parameter that holds them.
         param: usize,
         /// Their columns.
@@ -77,10 +77,10 @@ fn unassigned<T>(name: &str, at: usize) -> Result<T, DbError> {
 /// A field of a row variable, and its name.
 type Field = (Typed, Arc<str>);
 
-impl Lowering<'_> {
+impl Binder<'_> {
     fn find_variable(&self, qualifier: Option<&str>, name: &str) -> Option<&Variable> {
         self.variables.list.iter().rev().find(|v| {
-            let is_value = !matches!(v.kind, VariableKind::Rows { .. });
+            let is_value = !matches!(v.kind, VariableKind::TransitionTable { .. });
             is_value
                 && *v.name == *name
                 && qualifier.is_none_or(|q| v.qualifier.as_deref() == Some(q))
@@ -92,7 +92,7 @@ impl Lowering<'_> {
         let Some(variable) = self.find_variable(None, name) else {
             return Ok(None);
         };
-        whole(variable, at).map(Some)
+        variable_value(variable, at).map(Some)
     }
 
     /// The variable, or the field of one, that `qualifier.name` means.
@@ -103,7 +103,7 @@ impl Lowering<'_> {
         at: usize,
     ) -> Result<Option<Typed>, DbError> {
         if let Some(variable) = self.find_variable(Some(qualifier), name) {
-            return whole(variable, at).map(Some);
+            return variable_value(variable, at).map(Some);
         }
         let Some(variable) = self.find_variable(None, qualifier) else {
             return Ok(None);
@@ -112,7 +112,7 @@ impl Lowering<'_> {
             VariableKind::Value(param, ty @ Type::Row(_)) => {
                 super::row::field(value(*param, *ty, at), name, at).map(Some)
             }
-            VariableKind::Value(..) | VariableKind::Rows { .. } => Ok(None),
+            VariableKind::Value(..) | VariableKind::TransitionTable { .. } => Ok(None),
             VariableKind::Unassigned => unassigned(qualifier, at),
             VariableKind::Row { fields, .. } => {
                 match fields.iter().find(|(field, ..)| **field == *name) {
@@ -135,7 +135,7 @@ impl Lowering<'_> {
             return Ok(None);
         };
         match &variable.kind {
-            VariableKind::Value(..) | VariableKind::Rows { .. } => Ok(None),
+            VariableKind::Value(..) | VariableKind::TransitionTable { .. } => Ok(None),
             VariableKind::Unassigned => unassigned(&name, at),
             VariableKind::Row { fields, .. } => Ok(Some(
                 fields
@@ -147,17 +147,19 @@ impl Lowering<'_> {
     }
 
     /// The changed rows that a table's name means: the parameter with them, and their columns.
-    pub(super) fn changed_rows(&self, name: &str) -> Option<(Expr, Fields)> {
+    pub(super) fn transition_table(&self, name: &str) -> Option<(Expr, Fields)> {
         let variables = self.variables.list.iter();
         let mut named = variables.filter(|variable| *variable.name == *name);
         named.find_map(|variable| match &variable.kind {
-            VariableKind::Rows { param, columns } => Some((Expr::Param(*param), columns.clone())),
+            VariableKind::TransitionTable { param, columns } => {
+                Some((Expr::Param(*param), columns.clone()))
+            }
             _ => None,
         })
     }
 
     /// 42702 if a name that is a column is a variable too.
-    pub(super) fn refuse_ambiguous(&self, name: &str, at: usize) -> Result<(), DbError> {
+    pub(super) fn check_variable_conflict(&self, name: &str, at: usize) -> Result<(), DbError> {
         if self.variables.columns_first || self.find_variable(None, name).is_none() {
             return Ok(());
         }
@@ -169,13 +171,15 @@ impl Lowering<'_> {
     }
 }
 
-fn whole(variable: &Variable, at: usize) -> Result<Typed, DbError> {
+fn variable_value(variable: &Variable, at: usize) -> Result<Typed, DbError> {
     match &variable.kind {
         VariableKind::Value(param, ty) => Ok(value(*param, *ty, at)),
         VariableKind::Row { whole, fields } => {
             let fields = fields.iter().map(|(name, _, ty)| (&**name, *ty));
-            Ok(value(*whole, Type::Row(RowType::of("record", fields)), at))
+            Ok(value(*whole, Type::Row(RowType::new("record", fields)), at))
         }
-        VariableKind::Unassigned | VariableKind::Rows { .. } => unassigned(&variable.name, at),
+        VariableKind::Unassigned | VariableKind::TransitionTable { .. } => {
+            unassigned(&variable.name, at)
+        }
     }
 }

@@ -5,19 +5,22 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use sqlparser::ast;
 
-use super::ddl::done;
-use super::from::{Item, name_place};
+use super::ddl::bound_ddl;
+use super::from::{FromItem, name_offset};
 use super::variables::Variables;
-use super::{Lowered, Lowering, absent, ident, unsupported, visible};
+use super::{Binder, BoundStatement, client_columns, ident, reject_if, unsupported};
 use crate::plan::catalog::{Column, Table, View};
 use crate::plan::ddl::Ddl;
 use crate::plan::query::{OutputColumn, Query, RangeKind};
-use crate::plan::types::Declared;
+use crate::plan::types::DeclaredType;
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// `CREATE [OR REPLACE] VIEW`.
-    pub(super) fn create_view(&mut self, create: &ast::CreateView) -> Result<Lowered, DbError> {
-        let at = name_place(&create.name, self.begin);
+    pub(super) fn create_view(
+        &mut self,
+        create: &ast::CreateView,
+    ) -> Result<BoundStatement, DbError> {
+        let at = name_offset(&create.name, self.begin);
         let ast::CreateView {
             or_alter,
             or_replace,
@@ -37,14 +40,14 @@ impl Lowering<'_> {
             to,
             params,
         } = create;
-        absent(*materialized, "materialized views", at)?;
-        absent(*temporary, "temporary views", at)?;
-        absent(
+        reject_if(*materialized, "materialized views", at)?;
+        reject_if(*temporary, "temporary views", at)?;
+        reject_if(
             !matches!(options, ast::CreateTableOptions::None),
             "options of a view",
             at,
         )?;
-        absent(
+        reject_if(
             *or_alter
                 || *secure
                 || !cluster_by.is_empty()
@@ -61,11 +64,11 @@ impl Lowering<'_> {
         let shown = self.query(query, &[])?;
         let mut table = Table::named(&name);
         table.schema = schema;
-        table.columns = visible(&shown.columns)
+        table.columns = client_columns(&shown.columns)
             .into_iter()
             .map(|column| Column {
                 name: column.name,
-                declared: Declared::from(column.ty),
+                declared: DeclaredType::from(column.ty),
                 not_null: false,
                 default: None,
                 generated: None,
@@ -92,7 +95,7 @@ impl Lowering<'_> {
             view: Box::new(table),
             replace: *or_replace,
         };
-        Ok(done(ddl, "CREATE VIEW"))
+        Ok(bound_ddl(ddl, "CREATE VIEW"))
     }
 
     /// A view in `FROM`.
@@ -103,8 +106,8 @@ impl Lowering<'_> {
         shown: &str,
         alias: Option<&ast::TableAlias>,
         at: usize,
-    ) -> Result<Item, DbError> {
-        let query = self.query_of_view(view)?;
+    ) -> Result<FromItem, DbError> {
+        let query = self.view_query(view)?;
         if query.columns.len() != table.columns.len() {
             return unsupported("a view on tables that have changed since", at);
         }
@@ -124,9 +127,9 @@ impl Lowering<'_> {
 
     /// The query of a view: it sees nothing of the statement around it, and shares only what is numbered
     /// in a whole statement.
-    fn query_of_view(&mut self, view: &View) -> Result<Query, DbError> {
+    fn view_query(&mut self, view: &View) -> Result<Query, DbError> {
         let variables = Variables::default();
-        let mut inner = Lowering::new(&view.text, 0, self.catalog, &[], &variables);
+        let mut inner = Binder::new(&view.text, 0, self.catalog, &[], &variables);
         inner.locks = std::mem::take(&mut self.locks);
         inner.late_locks = std::mem::take(&mut self.late_locks);
         inner.subplans = self.subplans;

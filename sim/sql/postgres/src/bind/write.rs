@@ -5,14 +5,14 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Value};
 use sqlparser::ast;
 
-use super::from::{name_place, no_relation};
-use super::names::{Level, Place};
-use super::{CteList, Lowering, Typed, absent, error, ident, place, unsupported};
+use super::from::{name_offset, undefined_relation};
+use super::names::{ExprContext, Level};
+use super::{Binder, CteList, Typed, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::tokens::start_of;
 use crate::plan::catalog::{Column, Identity, Relation, Table};
 use crate::plan::expr::Expr;
-use crate::plan::query::{Body, OutputColumn, Query, Source, SubPlan, Wanted};
-use crate::plan::types::Declared;
+use crate::plan::query::{Body, OutputColumn, Query, Source, SubPlan, SubqueryKind};
+use crate::plan::types::DeclaredType;
 use crate::plan::write::{Assignment, Delete, Insert, Returning, Update, Write};
 
 /// Whether an expression is the word `DEFAULT`.
@@ -22,22 +22,25 @@ pub(super) fn is_default(tree: &ast::Expr) -> bool {
 }
 
 /// What a write gives: the plan, its columns and tag.
-type LoweredWrite = (Write, Vec<OutputColumn>, &'static str);
+type BoundWrite = (Write, Vec<OutputColumn>, &'static str);
 
-impl Lowering<'_> {
+impl Binder<'_> {
     /// A data-modifying statement, in its own level.
     pub(super) fn write(
         &mut self,
         tree: &ast::Statement,
         with: CteList,
-    ) -> Result<LoweredWrite, DbError> {
-        self.in_level(Level::new(Place::Clause("this place")), |this| match tree {
-            ast::Statement::Insert(insert) => this.insert(insert, with),
-            ast::Statement::Update(update) => this.update(update, with),
-            ast::Statement::Delete(delete) => this.delete(delete, with),
-            ast::Statement::Merge(merge) => this.merge(merge, with),
-            _ => unsupported("this statement", this.begin),
-        })
+    ) -> Result<BoundWrite, DbError> {
+        self.in_level(
+            Level::new(ExprContext::Clause("this place")),
+            |this| match tree {
+                ast::Statement::Insert(insert) => this.insert(insert, with),
+                ast::Statement::Update(update) => this.update(update, with),
+                ast::Statement::Delete(delete) => this.delete(delete, with),
+                ast::Statement::Merge(merge) => this.merge(merge, with),
+                _ => unsupported("this statement", this.begin),
+            },
+        )
     }
 
     /// The target table of a write, locked; `read`: rows are looked for in it.
@@ -46,7 +49,7 @@ impl Lowering<'_> {
         name: &ast::ObjectName,
         read: bool,
     ) -> Result<(Arc<Table>, String, usize), DbError> {
-        let at = name_place(name, self.begin);
+        let at = name_offset(name, self.begin);
         let (schema, bare) = self.split_name(name, at)?;
         match self.catalog.relation(schema.as_deref(), &bare) {
             Some(Relation::Table(table)) if table.view.is_some() => {
@@ -61,7 +64,7 @@ impl Lowering<'_> {
                 error("42809", format!("cannot change sequence \"{bare}\""), at)
             }
             Some(Relation::Index(_)) => error("42809", format!("\"{bare}\" is an index"), at),
-            None => Err(no_relation(schema.as_deref(), &bare).at(at)),
+            None => Err(undefined_relation(schema.as_deref(), &bare).at(at)),
         }
     }
 
@@ -80,9 +83,9 @@ impl Lowering<'_> {
         Ok(Returning { exprs, columns })
     }
 
-    fn insert(&mut self, insert: &ast::Insert, with: CteList) -> Result<LoweredWrite, DbError> {
+    fn insert(&mut self, insert: &ast::Insert, with: CteList) -> Result<BoundWrite, DbError> {
         let at = start_of(insert.insert_token.0.span);
-        refuse_foreign_insert(insert, at)?;
+        reject_unsupported_insert(insert, at)?;
         let ast::TableObject::TableName(name) = &insert.table else {
             return unsupported("INSERT into something else than a table", at);
         };
@@ -135,7 +138,7 @@ impl Lowering<'_> {
         }
         let mut columns = Vec::with_capacity(names.len());
         for name in names {
-            let at = name_place(name, self.begin);
+            let at = name_offset(name, self.begin);
             let column = self.target_column(table, name, at)?;
             if columns.contains(&column) {
                 return error(
@@ -200,7 +203,7 @@ impl Lowering<'_> {
             _ => None,
         };
         if let Some(rows) = rows {
-            let query = self.in_level(Level::new(Place::Clause("VALUES")), |this| {
+            let query = self.in_level(Level::new(ExprContext::Clause("VALUES")), |this| {
                 this.insert_rows(table, columns, rows, insert)
             })?;
             let mut given = source_columns(&query, self.begin);
@@ -210,23 +213,24 @@ impl Lowering<'_> {
             }
             return Ok((query, given));
         }
-        let expected: Vec<Declared> = columns.iter().map(|c| table.columns[*c].declared).collect();
+        let expected: Vec<DeclaredType> =
+            columns.iter().map(|c| table.columns[*c].declared).collect();
         let body = &query.body;
         let query = self.query(query, &expected)?;
         let width = query.columns.len();
         let missing = insert
             .columns
             .get(width)
-            .map(|name| name_place(name, self.begin));
-        let excess = super::query::column_place(body, columns.len());
+            .map(|name| name_offset(name, self.begin));
+        let excess = super::query::column_offset(body, columns.len());
         let at = missing.or(excess).unwrap_or(self.begin);
         self.check_width(width, columns.len(), !insert.columns.is_empty(), at)?;
         for column in columns.iter().take(query.columns.len()) {
-            self.refuse_generated(&table.columns[*column], insert)?;
+            self.check_not_generated(&table.columns[*column], insert)?;
         }
         let mut given = source_columns(&query, at);
         for (i, typed) in given.iter_mut().enumerate() {
-            typed.at = super::query::column_place(body, i).unwrap_or(self.begin);
+            typed.at = super::query::column_offset(body, i).unwrap_or(self.begin);
         }
         Ok((query, given))
     }
@@ -234,18 +238,18 @@ impl Lowering<'_> {
     pub(super) fn check_width(
         &self,
         given: usize,
-        wanted: usize,
+        expected: usize,
         named: bool,
         at: usize,
     ) -> Result<(), DbError> {
-        if given > wanted {
+        if given > expected {
             return error(
                 "42601",
                 "INSERT has more expressions than target columns",
                 at,
             );
         }
-        if given < wanted && named {
+        if given < expected && named {
             return error(
                 "42601",
                 "INSERT has more target columns than expressions",
@@ -264,38 +268,41 @@ impl Lowering<'_> {
         insert: &ast::Insert,
     ) -> Result<Query, DbError> {
         let width = rows.first().map_or(0, |r| r.content.len());
-        let mut lowered = Vec::with_capacity(rows.len());
+        let mut bound = Vec::with_capacity(rows.len());
         for row in rows {
             let at = row
                 .content
                 .first()
-                .map_or(self.begin, |e| place(e, self.begin));
+                .map_or(self.begin, |e| start_offset(e, self.begin));
             if row.content.len() != width {
                 return error("42601", "VALUES lists must all be the same length", at);
             }
             let excess = row.content.get(columns.len());
-            let missing = insert.columns.get(width).map(|name| name_place(name, at));
-            let at = excess.map(|e| place(e, at)).or(missing).unwrap_or(at);
+            let missing = insert.columns.get(width).map(|name| name_offset(name, at));
+            let at = excess
+                .map(|e| start_offset(e, at))
+                .or(missing)
+                .unwrap_or(at);
             self.check_width(width, columns.len(), !insert.columns.is_empty(), at)?;
             let mut values = Vec::with_capacity(width);
             for (tree, column) in row.content.iter().zip(columns) {
                 let column = &table.columns[*column];
                 if is_default(tree) {
-                    values.push(self.default_of(column));
+                    values.push(self.column_default(column));
                     continue;
                 }
-                self.refuse_generated(column, insert)?;
+                self.check_not_generated(column, insert)?;
                 let typed = self.expr(tree)?;
                 let value = if insert.overriding == Some(ast::InsertOverriding::User)
                     && column.identity.is_some()
                 {
-                    self.default_of(column)
+                    self.column_default(column)
                 } else {
                     self.assign(typed, column)?.expr
                 };
                 values.push(value);
             }
-            lowered.push(values);
+            bound.push(values);
         }
         let columns = columns
             .iter()
@@ -307,7 +314,7 @@ impl Lowering<'_> {
             .collect();
         Ok(Query {
             with: Vec::new(),
-            body: Body::Values(lowered),
+            body: Body::Values(bound),
             columns,
             sort: Vec::new(),
             limit: None,
@@ -318,7 +325,7 @@ impl Lowering<'_> {
     }
 
     /// 428C9 for a value where the column makes its own.
-    fn refuse_generated(&self, column: &Column, insert: &ast::Insert) -> Result<(), DbError> {
+    fn check_not_generated(&self, column: &Column, insert: &ast::Insert) -> Result<(), DbError> {
         if column.generated.is_some() {
             return Err(DbError::postgres(
                 "428C9",
@@ -346,7 +353,7 @@ impl Lowering<'_> {
     }
 
     /// The value of a column that is not given.
-    pub(super) fn default_of(&self, column: &Column) -> Expr {
+    pub(super) fn column_default(&self, column: &Column) -> Expr {
         column.default.clone().unwrap_or(Expr::Const(Value::Null))
     }
 
@@ -366,13 +373,13 @@ impl Lowering<'_> {
             values.push(match from {
                 Some(typed) => self.assign(typed.clone(), column)?.expr,
                 None if column.generated.is_some() || column.dropped => Expr::Const(Value::Null),
-                None => self.default_of(column),
+                None => self.column_default(column),
             });
         }
         Ok(values)
     }
 
-    fn update(&mut self, update: &ast::Update, with: CteList) -> Result<LoweredWrite, DbError> {
+    fn update(&mut self, update: &ast::Update, with: CteList) -> Result<BoundWrite, DbError> {
         let ast::Update {
             update_token,
             optimizer_hints: _,
@@ -389,17 +396,17 @@ impl Lowering<'_> {
             settings,
         } = update;
         let at = start_of(update_token.0.span);
-        absent(on_cluster.is_some(), "ON CLUSTER", at)?;
-        absent(output.is_some(), "OUTPUT", at)?;
-        absent(or.is_some(), "UPDATE OR", at)?;
+        reject_if(on_cluster.is_some(), "ON CLUSTER", at)?;
+        reject_if(output.is_some(), "OUTPUT", at)?;
+        reject_if(or.is_some(), "UPDATE OR", at)?;
         if let Some(first) = order_by.first() {
-            return Err(self.misplaced("order", place(&first.expr, at)));
+            return Err(self.misplaced_keyword("order", start_offset(&first.expr, at)));
         }
         if let Some(limit) = limit {
-            return Err(self.misplaced("limit", place(limit, at)));
+            return Err(self.misplaced_keyword("limit", start_offset(limit, at)));
         }
-        absent(settings.is_some(), "SETTINGS", at)?;
-        let table = self.written_table(table, at)?;
+        reject_if(settings.is_some(), "SETTINGS", at)?;
+        let table = self.target_table(table, at)?;
         let list = match from {
             None => &[][..],
             Some(ast::UpdateTableFromKind::AfterSet(list)) => list,
@@ -427,7 +434,7 @@ impl Lowering<'_> {
     }
 
     /// 42601 at the last `word` before `at`.
-    fn misplaced(&self, word: &str, at: usize) -> DbError {
+    fn misplaced_keyword(&self, word: &str, at: usize) -> DbError {
         let before = self.text.get(..at).unwrap_or_default().to_ascii_lowercase();
         let start = before.rfind(word).unwrap_or(at);
         let shown = self.text.get(start..start + word.len()).unwrap_or(word);
@@ -435,13 +442,13 @@ impl Lowering<'_> {
     }
 
     /// The single table of an `UPDATE`, added to the level.
-    pub(super) fn written_table(
+    pub(super) fn target_table(
         &mut self,
         table: &ast::TableWithJoins,
         at: usize,
     ) -> Result<Arc<Table>, DbError> {
         let ast::TableWithJoins { relation, joins } = table;
-        absent(!joins.is_empty(), "a join as the target", at)?;
+        reject_if(!joins.is_empty(), "a join as the target", at)?;
         let ast::TableFactor::Table {
             name,
             alias,
@@ -458,12 +465,13 @@ impl Lowering<'_> {
         else {
             return unsupported("this target", at);
         };
-        let odd = !with_hints.is_empty() || !partitions.is_empty() || !index_directives.is_empty();
-        absent(odd, "hints on the target", at)?;
+        let has_hints =
+            !with_hints.is_empty() || !partitions.is_empty() || !index_directives.is_empty();
+        reject_if(has_hints, "hints on the target", at)?;
         let (table, bare, table_at) = self.target(name, true)?;
         let alias = match alias {
             Some(alias) => {
-                absent(
+                reject_if(
                     !alias.columns.is_empty(),
                     "column aliases of the target",
                     table_at,
@@ -509,8 +517,8 @@ impl Lowering<'_> {
             range: Vec::new(),
             from: Some(from),
             filter,
-            ways: None,
-            rerun: None,
+            access_paths: None,
+            rescan: None,
         };
         Ok((source, between))
     }
@@ -526,13 +534,13 @@ impl Lowering<'_> {
         for ast::Assignment { target, value } in list {
             match target {
                 ast::AssignmentTarget::ColumnName(name) => {
-                    let at = name_place(name, self.begin);
+                    let at = name_offset(name, self.begin);
                     let column = self.target_column(table, name, at)?;
-                    let value = self.assigned(&table.columns[column], value)?;
+                    let value = self.assigned_value(&table.columns[column], value)?;
                     push_assignment(&mut set, table, column, value)?;
                 }
                 ast::AssignmentTarget::Tuple(names) => {
-                    self.multiple(table, names, value, &mut set, &mut rows)?;
+                    self.multi_assignment(table, names, value, &mut set, &mut rows)?;
                 }
             }
         }
@@ -540,9 +548,9 @@ impl Lowering<'_> {
     }
 
     /// The value assigned to one column.
-    fn assigned(&mut self, column: &Column, tree: &ast::Expr) -> Result<Expr, DbError> {
+    fn assigned_value(&mut self, column: &Column, tree: &ast::Expr) -> Result<Expr, DbError> {
         if is_default(tree) {
-            return Ok(self.default_of(column));
+            return Ok(self.column_default(column));
         }
         if column.generated.is_some() {
             return Err(DbError::postgres(
@@ -561,11 +569,11 @@ impl Lowering<'_> {
                 column.name
             )));
         }
-        let typed = self.at_place(Place::Clause("UPDATE"), |this| this.expr(tree))?;
+        let typed = self.in_context(ExprContext::Clause("UPDATE"), |this| this.expr(tree))?;
         Ok(self.assign(typed, column)?.expr)
     }
 
-    fn multiple(
+    fn multi_assignment(
         &mut self,
         table: &Arc<Table>,
         names: &[ast::ObjectName],
@@ -573,10 +581,10 @@ impl Lowering<'_> {
         set: &mut Vec<Assignment>,
         rows: &mut Vec<SubPlan>,
     ) -> Result<(), DbError> {
-        let at = place(value, self.begin);
+        let at = start_offset(value, self.begin);
         let items: Vec<&ast::Expr> = match value {
             ast::Expr::Subquery(query) => {
-                return self.multiple_from_query(table, names, query, set, rows);
+                return self.multi_assignment_from_query(table, names, query, set, rows);
             }
             ast::Expr::Tuple(items) => items.iter().collect(),
             // ROW(..), or a single value in parentheses.
@@ -591,16 +599,16 @@ impl Lowering<'_> {
             );
         }
         for (name, tree) in names.iter().zip(items) {
-            let at = name_place(name, self.begin);
+            let at = name_offset(name, self.begin);
             let column = self.target_column(table, name, at)?;
-            let value = self.assigned(&table.columns[column], tree)?;
+            let value = self.assigned_value(&table.columns[column], tree)?;
             push_assignment(set, table, column, value)?;
         }
         Ok(())
     }
 
     /// `(a, b) = (SELECT ..)`: the sub-select's row is read as one more entry.
-    fn multiple_from_query(
+    fn multi_assignment_from_query(
         &mut self,
         table: &Arc<Table>,
         names: &[ast::ObjectName],
@@ -608,8 +616,8 @@ impl Lowering<'_> {
         set: &mut Vec<Assignment>,
         rows: &mut Vec<SubPlan>,
     ) -> Result<(), DbError> {
-        let at = self.parenthesis_before(place(query, self.begin));
-        let plan = self.subplan(query, Wanted::Row)?;
+        let at = self.parenthesis_before(start_offset(query, self.begin));
+        let plan = self.subplan(query, SubqueryKind::Row)?;
         if plan.query.columns.len() != names.len() {
             return error(
                 "42601",
@@ -619,7 +627,7 @@ impl Lowering<'_> {
         }
         let entry = (self.level().range.len() + rows.len()) as u32;
         for (i, name) in names.iter().enumerate() {
-            let at = name_place(name, self.begin);
+            let at = name_offset(name, self.begin);
             let column = self.target_column(table, name, at)?;
             let typed = Typed::new(
                 Expr::Column {
@@ -637,7 +645,7 @@ impl Lowering<'_> {
         Ok(())
     }
 
-    fn delete(&mut self, delete: &ast::Delete, with: CteList) -> Result<LoweredWrite, DbError> {
+    fn delete(&mut self, delete: &ast::Delete, with: CteList) -> Result<BoundWrite, DbError> {
         let ast::Delete {
             delete_token,
             optimizer_hints: _,
@@ -653,23 +661,23 @@ impl Lowering<'_> {
             settings,
         } = delete;
         let at = start_of(delete_token.0.span);
-        absent(!tables.is_empty(), "DELETE of several tables", at)?;
-        absent(on_cluster.is_some(), "ON CLUSTER", at)?;
-        absent(output.is_some(), "OUTPUT", at)?;
+        reject_if(!tables.is_empty(), "DELETE of several tables", at)?;
+        reject_if(on_cluster.is_some(), "ON CLUSTER", at)?;
+        reject_if(output.is_some(), "OUTPUT", at)?;
         if let Some(first) = order_by.first() {
-            return Err(self.misplaced("order", place(&first.expr, at)));
+            return Err(self.misplaced_keyword("order", start_offset(&first.expr, at)));
         }
         if let Some(limit) = limit {
-            return Err(self.misplaced("limit", place(limit, at)));
+            return Err(self.misplaced_keyword("limit", start_offset(limit, at)));
         }
-        absent(settings.is_some(), "SETTINGS", at)?;
+        reject_if(settings.is_some(), "SETTINGS", at)?;
         let ast::FromTable::WithFromKeyword(targets) = from else {
             return unsupported("DELETE without FROM", at);
         };
         let [target] = targets.as_slice() else {
             return unsupported("DELETE of several tables", at);
         };
-        let table = self.written_table(target, at)?;
+        let table = self.target_table(target, at)?;
         let list = using.as_deref().unwrap_or_default();
         let (mut source, ()) = self.write_source(list, selection.as_ref(), |_| Ok(()))?;
         let returning = self.returning(returning.as_ref())?;
@@ -727,7 +735,7 @@ fn source_columns(query: &Query, at: usize) -> Vec<Typed> {
 }
 
 /// What other products have in an `INSERT`.
-fn refuse_foreign_insert(insert: &ast::Insert, at: usize) -> Result<(), DbError> {
+fn reject_unsupported_insert(insert: &ast::Insert, at: usize) -> Result<(), DbError> {
     let ast::Insert {
         insert_token: _,
         optimizer_hints: _,
@@ -770,17 +778,17 @@ fn refuse_foreign_insert(insert: &ast::Insert, at: usize) -> Result<(), DbError>
     if foreign {
         return error("42601", "syntax error in INSERT", at);
     }
-    absent(
+    reject_if(
         partitioned.is_some() || !after_columns.is_empty(),
         "PARTITION",
         at,
     )?;
-    absent(output.is_some(), "OUTPUT", at)?;
-    absent(insert_alias.is_some(), "an alias for the new row", at)?;
-    absent(settings.is_some() || format_clause.is_some(), "FORMAT", at)?;
+    reject_if(output.is_some(), "OUTPUT", at)?;
+    reject_if(insert_alias.is_some(), "an alias for the new row", at)?;
+    reject_if(settings.is_some() || format_clause.is_some(), "FORMAT", at)?;
     let many = multi_table_insert_type.is_some()
         || !multi_table_into_clauses.is_empty()
         || !multi_table_when_clauses.is_empty()
         || multi_table_else_clause.is_some();
-    absent(many, "INSERT into several tables", at)
+    reject_if(many, "INSERT into several tables", at)
 }

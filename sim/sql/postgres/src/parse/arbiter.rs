@@ -9,13 +9,13 @@ use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::tokens::{self, carrier, end_of, is_keyword, start_of};
+use super::tokens::{self, end_of, is_keyword, placeholder_token, start_of};
 use rowlock_model::Dialect;
 
 const MARK: &str = "\u{1f}on conflict:";
 
 /// Replaces the expressions in the conflict targets of a statement without white space.
-pub(super) fn fold(part: &mut Vec<TokenWithSpan>) {
+pub(super) fn encode(part: &mut Vec<TokenWithSpan>) {
     let mut at = 0;
     while at + 2 < part.len() {
         let is_target = is_keyword(&part[at].token, "ON")
@@ -23,13 +23,13 @@ pub(super) fn fold(part: &mut Vec<TokenWithSpan>) {
             && part[at + 2].token == Token::LParen;
         at += 1;
         if is_target {
-            fold_list(part, at + 2);
+            encode_list(part, at + 2);
         }
     }
 }
 
 /// Replaces the expressions of the list whose first token is `at`.
-fn fold_list(part: &mut Vec<TokenWithSpan>, mut at: usize) {
+fn encode_list(part: &mut Vec<TokenWithSpan>, mut at: usize) {
     loop {
         let opening = match (part.get(at), part.get(at + 1)) {
             (Some(first), _) if first.token == Token::LParen => at,
@@ -41,11 +41,11 @@ fn fold_list(part: &mut Vec<TokenWithSpan>, mut at: usize) {
             _ => at,
         };
         if part.get(opening).is_some_and(|t| t.token == Token::LParen) {
-            let Some(closing) = closing(part, opening) else {
+            let Some(closing) = matching_paren(part, opening) else {
                 return;
             };
             let (start, end) = (start_of(part[at].span), end_of(part[closing].span));
-            let name = carrier(format!("{MARK}{start}:{end}"), part[at].span);
+            let name = placeholder_token(format!("{MARK}{start}:{end}"), part[at].span);
             part.splice(at..=closing, [name]);
         }
         // To the next item of the list.
@@ -57,7 +57,7 @@ fn fold_list(part: &mut Vec<TokenWithSpan>, mut at: usize) {
 }
 
 /// The parenthesis that closes the one at `opening`.
-fn closing(part: &[TokenWithSpan], opening: usize) -> Option<usize> {
+fn matching_paren(part: &[TokenWithSpan], opening: usize) -> Option<usize> {
     let mut depth = 0usize;
     for (i, token) in part.iter().enumerate().skip(opening) {
         match token.token {
@@ -71,10 +71,10 @@ fn closing(part: &[TokenWithSpan], opening: usize) -> Option<usize> {
 }
 
 /// The expression that a name stands for, if `fold` put it there. `text` is the whole text.
-pub fn read_back(name: &Ident, text: &str) -> Option<Expr> {
+pub fn decode(name: &Ident, text: &str) -> Option<Expr> {
     let (start, end) = name.value.strip_prefix(MARK)?.split_once(':')?;
     let (start, end): (usize, usize) = (start.parse().ok()?, end.parse().ok()?);
-    let mut tokens = tokens::read(text, Dialect::Postgres).ok()?;
+    let mut tokens = tokens::tokenize(text, Dialect::Postgres).ok()?;
     tokens.retain(|t| start <= start_of(t.span) && end_of(t.span) <= end);
     let dialect = PostgreSqlDialect {};
     let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens);

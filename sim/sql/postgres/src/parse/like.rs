@@ -37,7 +37,7 @@ pub(super) fn drop_options(tokens: &mut Vec<TokenWithSpan>) {
 
 /// The parts that a new table takes over beside names, types and `NOT NULL`: `DEFAULTS`, `INDEXES`, `ALL`, ...
 pub fn included(text: &str) -> Vec<String> {
-    let Ok(mut tokens) = tokens::read(text, Dialect::Postgres) else {
+    let Ok(mut tokens) = tokens::tokenize(text, Dialect::Postgres) else {
         return Vec::new();
     };
     tokens.retain(|t| !matches!(t.token, Token::Whitespace(_)));

@@ -8,18 +8,18 @@ use rowlock_model::DbError;
 use sqlparser::ast::{LockClause, ObjectNamePart};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::tokens::{carrier, is_keyword, near, start_of};
-use crate::plan::query::{OnBusy, Strength};
+use super::tokens::{is_keyword, placeholder_token, start_of, syntax_error_near};
+use crate::plan::query::{LockStrength, LockWaitPolicy};
 
 const MARK: char = '\u{1f}';
 
 /// A lock clause as written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lock {
+pub struct LockingClause {
     /// The strength.
-    pub strength: Strength,
+    pub strength: LockStrength,
     /// What to do with a busy row.
-    pub busy: OnBusy,
+    pub wait_policy: LockWaitPolicy,
     /// The names after `OF` with their byte offsets; empty means every table.
     pub of: Vec<(String, usize)>,
     /// Where the clause begins.
@@ -30,13 +30,13 @@ pub struct Lock {
 ///
 /// # Errors
 /// 42601.
-pub(super) fn fold(text: &str, part: &[TokenWithSpan]) -> Result<Vec<TokenWithSpan>, DbError> {
+pub(super) fn encode(text: &str, part: &[TokenWithSpan]) -> Result<Vec<TokenWithSpan>, DbError> {
     let tokens: Vec<&TokenWithSpan> = part
         .iter()
         .filter(|t| !matches!(t.token, Token::Whitespace(_)))
         .collect();
     let mut out: Vec<TokenWithSpan> = Vec::with_capacity(part.len());
-    let mut waiting: Vec<(usize, Vec<TokenWithSpan>)> = Vec::new();
+    let mut deferred: Vec<(usize, Vec<TokenWithSpan>)> = Vec::new();
     let mut depth = 0usize;
     let mut i = 0;
     while i < tokens.len() {
@@ -47,8 +47,8 @@ pub(super) fn fold(text: &str, part: &[TokenWithSpan]) -> Result<Vec<TokenWithSp
             let another = tokens
                 .get(after)
                 .is_some_and(|t| is_keyword(&t.token, "FOR"));
-            if limited || (another && waiting.last().is_some_and(|(d, _)| *d == depth)) {
-                waiting.push((depth, clause));
+            if limited || (another && deferred.last().is_some_and(|(d, _)| *d == depth)) {
+                deferred.push((depth, clause));
             } else {
                 out.extend(clause);
             }
@@ -58,8 +58,8 @@ pub(super) fn fold(text: &str, part: &[TokenWithSpan]) -> Result<Vec<TokenWithSp
         match tokens[i].token {
             Token::LParen => depth += 1,
             Token::RParen => {
-                while waiting.last().is_some_and(|(d, _)| *d == depth) {
-                    out.extend(waiting.pop().map(|(_, c)| c).unwrap_or_default());
+                while deferred.last().is_some_and(|(d, _)| *d == depth) {
+                    out.extend(deferred.pop().map(|(_, c)| c).unwrap_or_default());
                 }
                 depth = depth.saturating_sub(1);
             }
@@ -68,7 +68,7 @@ pub(super) fn fold(text: &str, part: &[TokenWithSpan]) -> Result<Vec<TokenWithSp
         out.push(tokens[i].clone());
         i += 1;
     }
-    for (_, clause) in waiting.into_iter().rev() {
+    for (_, clause) in deferred.into_iter().rev() {
         out.extend(clause);
     }
     Ok(out)
@@ -85,13 +85,13 @@ fn read_clause(
         return Ok(None);
     }
     let (strength, mut at) = if word(i + 1, "UPDATE") {
-        (Strength::Update, i + 2)
+        (LockStrength::Update, i + 2)
     } else if word(i + 1, "SHARE") {
-        (Strength::Share, i + 2)
+        (LockStrength::Share, i + 2)
     } else if word(i + 1, "NO") && word(i + 2, "KEY") && word(i + 3, "UPDATE") {
-        (Strength::NoKeyUpdate, i + 4)
+        (LockStrength::NoKeyUpdate, i + 4)
     } else if word(i + 1, "KEY") && word(i + 2, "SHARE") {
-        (Strength::KeyShare, i + 3)
+        (LockStrength::KeyShare, i + 3)
     } else {
         return Ok(None);
     };
@@ -101,10 +101,10 @@ fn read_clause(
         at += 1;
         loop {
             let Some(token) = tokens.get(at) else {
-                return Err(super::tokens::at_end(text));
+                return Err(super::tokens::syntax_error_at_end(text));
             };
             let Token::Word(name) = &token.token else {
-                return Err(near(text, token));
+                return Err(syntax_error_near(text, token));
             };
             let folded = match name.quote_style {
                 Some(_) => name.value.clone(),
@@ -113,7 +113,7 @@ fn read_clause(
             if tokens.get(at + 1).is_some_and(|t| t.token == Token::Period) {
                 let message = format!(
                     "{} must specify unqualified relation names",
-                    name_of(strength)
+                    clause_name(strength)
                 );
                 return Err(DbError::postgres("42601", message).at(start_of(token.span)));
             }
@@ -125,16 +125,16 @@ fn read_clause(
             at += 1;
         }
     }
-    let busy = if word(at, "NOWAIT") {
+    let wait_policy = if word(at, "NOWAIT") {
         at += 1;
-        OnBusy::Fail
+        LockWaitPolicy::Fail
     } else if word(at, "SKIP") && word(at + 1, "LOCKED") {
         at += 2;
-        OnBusy::Skip
+        LockWaitPolicy::Skip
     } else {
-        OnBusy::Wait
+        LockWaitPolicy::Wait
     };
-    encoded.push_str(&format!("{MARK}{}{names}", busy as u8));
+    encoded.push_str(&format!("{MARK}{}{names}", wait_policy as u8));
     let span = tokens[i].span;
     let keyword = |w: &str| TokenWithSpan {
         token: Token::make_keyword(w),
@@ -144,13 +144,13 @@ fn read_clause(
         keyword("FOR"),
         keyword("UPDATE"),
         keyword("OF"),
-        carrier(encoded, span),
+        placeholder_token(encoded, span),
     ];
     Ok(Some((clause, at)))
 }
 
 /// The clause that `fold` wrote; `None` if it did not come from there.
-pub fn read_back(clause: &LockClause) -> Option<Lock> {
+pub fn decode(clause: &LockClause) -> Option<LockingClause> {
     let LockClause {
         lock_type: _,
         of,
@@ -164,15 +164,15 @@ pub fn read_back(clause: &LockClause) -> Option<Lock> {
     };
     let mut parts = ident.value.strip_prefix(MARK)?.split(MARK);
     let strength = match parts.next()? {
-        "0" => Strength::KeyShare,
-        "1" => Strength::Share,
-        "2" => Strength::NoKeyUpdate,
-        _ => Strength::Update,
+        "0" => LockStrength::KeyShare,
+        "1" => LockStrength::Share,
+        "2" => LockStrength::NoKeyUpdate,
+        _ => LockStrength::Update,
     };
-    let busy = match parts.next()? {
-        "0" => OnBusy::Wait,
-        "1" => OnBusy::Skip,
-        _ => OnBusy::Fail,
+    let wait_policy = match parts.next()? {
+        "0" => LockWaitPolicy::Wait,
+        "1" => LockWaitPolicy::Skip,
+        _ => LockWaitPolicy::Fail,
     };
     let of = parts
         .filter_map(|part| {
@@ -180,20 +180,20 @@ pub fn read_back(clause: &LockClause) -> Option<Lock> {
             Some((name.to_owned(), at.parse().ok()?))
         })
         .collect();
-    Some(Lock {
+    Some(LockingClause {
         strength,
-        busy,
+        wait_policy,
         of,
         position: start_of(ident.span),
     })
 }
 
 /// The clause's name in messages.
-pub fn name_of(strength: Strength) -> &'static str {
+pub fn clause_name(strength: LockStrength) -> &'static str {
     match strength {
-        Strength::KeyShare => "FOR KEY SHARE",
-        Strength::Share => "FOR SHARE",
-        Strength::NoKeyUpdate => "FOR NO KEY UPDATE",
-        Strength::Update => "FOR UPDATE",
+        LockStrength::KeyShare => "FOR KEY SHARE",
+        LockStrength::Share => "FOR SHARE",
+        LockStrength::NoKeyUpdate => "FOR NO KEY UPDATE",
+        LockStrength::Update => "FOR UPDATE",
     }
 }

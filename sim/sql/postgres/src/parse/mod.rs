@@ -26,7 +26,7 @@ pub mod procedure;
 pub mod tokens;
 pub mod trigger;
 
-use tokens::{Tokens, at_end, near, start_of};
+use tokens::{Tokens, start_of, syntax_error_at_end, syntax_error_near};
 
 /// One statement of a text.
 #[derive(Clone, Debug, PartialEq)]
@@ -73,7 +73,7 @@ pub struct DoBlock {
 /// The first syntax error (nothing of the text may be run then, as on the server), or `unsupported`.
 pub fn parse(text: &str, dialect: Dialect) -> Result<Vec<Statement>, DbError> {
     let text: Arc<str> = text.into();
-    let all = tokens::read(&text, dialect)?;
+    let all = tokens::tokenize(&text, dialect)?;
     let mut statements = Vec::new();
     for part in all.split(|t| t.token == Token::SemiColon) {
         let significant = part
@@ -165,16 +165,16 @@ fn parse_one(
         }
         _ => return Err(tokens.syntax_error()),
     }
-    let mut folded = locks::fold(text, part)?;
+    let mut folded = locks::encode(text, part)?;
     if dialect == Dialect::Postgres {
-        arbiter::fold(&mut folded);
-        postgres::refuse_foreign(text, &mut folded, next)?;
-        let gap = postgres::known_gap(&folded);
-        procedure::as_function(&mut folded);
+        arbiter::encode(&mut folded);
+        postgres::reject_foreign_syntax(text, &mut folded, next)?;
+        let gap = postgres::unsupported_syntax_error(&folded);
+        procedure::rewrite_as_function(&mut folded);
         trigger::drop_arguments(&mut folded);
         like::drop_options(&mut folded);
-        postgres::drop_estimates(&mut folded);
-        postgres::name_stars(&mut folded);
+        postgres::drop_planner_hints(&mut folded);
+        postgres::quote_row_stars(&mut folded);
         let folded = postgres::end_select_lists(folded);
         return parse_data(text, folded, next, dialect).map_err(|e| gap.unwrap_or(e));
     }
@@ -238,8 +238,8 @@ fn parse_data(
         .with_options(options)
         .with_tokens_with_locations(tokens);
     let error_at = |token: Option<&TokenWithSpan>| match token {
-        Some(t) if t.token != Token::EOF => near(text, t),
-        _ => next.map_or_else(|| at_end(text), |t| near(text, t)),
+        Some(t) if t.token != Token::EOF => syntax_error_near(text, t),
+        _ => next.map_or_else(|| syntax_error_at_end(text), |t| syntax_error_near(text, t)),
     };
     match parser.parse_statement() {
         Ok(statement) => {
@@ -253,8 +253,8 @@ fn parse_data(
             Err(DbError::unsupported("a statement nested this deeply", None))
         }
         Err(ParserError::TokenizerError(message) | ParserError::ParserError(message)) => {
-            let place = tokens::place_in_message(&message);
-            let found = place.and_then(|at| parser.token_at_byte(at));
+            let offset = tokens::offset_in_message(&message);
+            let found = offset.and_then(|at| parser.token_at_byte(at));
             Err(match found {
                 Some(token) => error_at(Some(&token)),
                 None if message.contains("found: EOF") => error_at(None),

@@ -5,42 +5,42 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::plan::STAR;
 
-use super::tokens::{at_end, is_keyword, near, start_of};
+use super::tokens::{is_keyword, start_of, syntax_error_at_end, syntax_error_near};
 
 /// Refuses other products' syntax where the server would.
 ///
 /// # Errors
 /// 42601.
-pub(super) fn refuse_foreign(
+pub(super) fn reject_foreign_syntax(
     text: &str,
     tokens: &mut [TokenWithSpan],
     next: Option<&TokenWithSpan>,
 ) -> Result<(), DbError> {
     let word = |i: usize, w: &str| tokens.get(i).is_some_and(|t| is_keyword(&t.token, w));
-    let refused = |i: usize| match tokens.get(i).or(next) {
-        Some(token) => Err(near(text, token)),
-        None => Err(at_end(text)),
+    let syntax_error_at = |i: usize| match tokens.get(i).or(next) {
+        Some(token) => Err(syntax_error_near(text, token)),
+        None => Err(syntax_error_at_end(text)),
     };
     for i in 0..tokens.len() {
         // A statement begins here: at the start, after WITH's parenthesis, or after its list.
         let begins = i == 0 || matches!(tokens[i - 1].token, Token::LParen | Token::RParen);
         if begins && word(i, "INSERT") && !word(i + 1, "INTO") {
-            return refused(i + 1);
+            return syntax_error_at(i + 1);
         }
         if begins && word(i, "DELETE") && !word(i + 1, "FROM") {
-            return refused(i + 1);
+            return syntax_error_at(i + 1);
         }
         if word(i, "ON") && word(i + 1, "DUPLICATE") {
-            return refused(i + 1);
+            return syntax_error_at(i + 1);
         }
-        let counted = matches!(tokens[i].token, Token::Comma)
+        let is_limit_with_comma = matches!(tokens[i].token, Token::Comma)
             && i >= 2
             && word(i - 2, "LIMIT")
             && matches!(
                 tokens[i - 1].token,
                 Token::Number(..) | Token::Placeholder(_)
             );
-        if counted {
+        if is_limit_with_comma {
             return Err(
                 DbError::postgres("42601", "LIMIT #,# syntax is not supported")
                     .at(start_of(tokens[i - 2].span)),
@@ -57,7 +57,7 @@ pub(super) fn refuse_foreign(
 }
 
 /// Leaves out what a `CREATE FUNCTION` tells the planner only, and `sqlparser` does not know.
-pub(super) fn drop_estimates(tokens: &mut Vec<TokenWithSpan>) {
+pub(super) fn drop_planner_hints(tokens: &mut Vec<TokenWithSpan>) {
     let word =
         |t: &[TokenWithSpan], i: usize, w: &str| t.get(i).is_some_and(|t| is_keyword(&t.token, w));
     if !word(tokens, 0, "CREATE") || !(1..4).any(|i| word(tokens, i, "FUNCTION")) {
@@ -83,7 +83,7 @@ pub(super) fn drop_estimates(tokens: &mut Vec<TokenWithSpan>) {
 }
 
 /// Writes the star of `(row).*` as a name in quotes: `sqlparser` does not know it there.
-pub(super) fn name_stars(tokens: &mut [TokenWithSpan]) {
+pub(super) fn quote_row_stars(tokens: &mut [TokenWithSpan]) {
     for i in 2..tokens.len() {
         let after_row =
             tokens[i - 1].token == Token::Period && tokens[i - 2].token == Token::RParen;
@@ -143,7 +143,7 @@ pub(super) fn end_select_lists(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan>
 }
 
 /// Syntax that PostgreSQL has and `sqlparser` does not: words in a row, and what to call it.
-const GAPS: [(&[&str], &str); 17] = [
+const UNSUPPORTED_SYNTAX: [(&[&str], &str); 17] = [
     (&["CURRENT", "OF"], "WHERE CURRENT OF"),
     (&["CURRENT", "OF"], "WHERE CURRENT OF"),
     (&["IS", "DOCUMENT"], "IS DOCUMENT"),
@@ -168,23 +168,23 @@ const GAPS: [(&[&str], &str); 17] = [
 
 /// Whether a statement that `sqlparser` rejects holds syntax of PostgreSQL that it is known not to
 /// have: then nothing can be said about the statement, least of all that it is wrong.
-pub(super) fn known_gap(tokens: &[TokenWithSpan]) -> Option<DbError> {
+pub(super) fn unsupported_syntax_error(tokens: &[TokenWithSpan]) -> Option<DbError> {
     let word = |i: usize, w: &str| tokens.get(i).is_some_and(|t| is_keyword(&t.token, w));
     let is = |i: usize, token: &Token| tokens.get(i).is_some_and(|t| t.token == *token);
     let at = |i: usize| tokens.get(i).map(|t| start_of(t.span));
     let schema = ["CREATE", "ALTER", "DROP"].iter().any(|w| word(0, w));
-    let modelled = ["TABLE", "INDEX", "UNIQUE", "SEQUENCE", "TYPE"]
+    let is_modeled = ["TABLE", "INDEX", "UNIQUE", "SEQUENCE", "TYPE"]
         .iter()
         .any(|w| word(1, w));
-    if schema && (!modelled || (word(0, "ALTER") && !word(1, "TABLE"))) {
+    if schema && (!is_modeled || (word(0, "ALTER") && !word(1, "TABLE"))) {
         return Some(DbError::unsupported("this change of the schema", at(0)));
     }
     for i in 0..tokens.len() {
-        let gap = GAPS
+        let gap = UNSUPPORTED_SYNTAX
             .iter()
             .find(|(words, _)| words.iter().enumerate().all(|(k, w)| word(i + k, w)));
-        if let Some((_, what)) = gap {
-            return Some(DbError::unsupported(what, at(i)));
+        if let Some((_, feature)) = gap {
+            return Some(DbError::unsupported(feature, at(i)));
         }
         let expression = word(i, "ON")
             && word(i + 1, "CONFLICT")

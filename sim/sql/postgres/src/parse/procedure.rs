@@ -10,7 +10,7 @@ use super::tokens::{Tokens, is_keyword};
 use super::{DoBlock, StatementKind, plpgsql};
 
 /// Where `PROCEDURE` stands in `CREATE` and `DROP PROCEDURE`.
-fn place(word: impl Fn(usize, &str) -> bool) -> Option<usize> {
+fn procedure_keyword_index(word: impl Fn(usize, &str) -> bool) -> Option<usize> {
     let replaces = word(0, "CREATE") && word(1, "OR") && word(2, "REPLACE");
     let at = if replaces { 3 } else { 1 };
     let begins = word(0, "CREATE") || word(0, "DROP");
@@ -25,13 +25,13 @@ pub fn is_procedure(text: &str) -> bool {
             .get(i)
             .is_some_and(|word| word.eq_ignore_ascii_case(w))
     };
-    place(word).is_some()
+    procedure_keyword_index(word).is_some()
 }
 
 /// Makes `CREATE PROCEDURE` and `DROP PROCEDURE` those of a function.
-pub(super) fn as_function(tokens: &mut Vec<TokenWithSpan>) {
+pub(super) fn rewrite_as_function(tokens: &mut Vec<TokenWithSpan>) {
     let word = |i: usize, w: &str| tokens.get(i).is_some_and(|t| is_keyword(&t.token, w));
-    let Some(at) = place(word) else {
+    let Some(at) = procedure_keyword_index(word) else {
         return;
     };
     let is_new = word(0, "CREATE");
@@ -57,7 +57,10 @@ pub(super) fn as_function(tokens: &mut Vec<TokenWithSpan>) {
 pub(super) fn call(tokens: &mut Tokens<'_>) -> Result<StatementKind, DbError> {
     let at = tokens.position();
     tokens.advance();
-    if tokens.ahead().any(|t| matches!(t, Token::Placeholder(_))) {
+    if tokens
+        .remaining()
+        .any(|t| matches!(t, Token::Placeholder(_)))
+    {
         return Err(DbError::unsupported("parameters of CALL", Some(at)));
     }
     let (call, at) = tokens.rest();

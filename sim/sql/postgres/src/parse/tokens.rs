@@ -19,25 +19,25 @@ pub fn end_of(span: Span) -> usize {
 }
 
 /// Whether a span says where it is.
-pub fn is_known(span: Span) -> bool {
+pub fn has_location(span: Span) -> bool {
     span.start.line != 0
 }
 
 /// The place that `sqlparser` wrote into an error message, as a byte offset.
-pub fn place_in_message(message: &str) -> Option<usize> {
+pub fn offset_in_message(message: &str) -> Option<usize> {
     let (_, tail) = message.rsplit_once(" at Line: 1, Column: ")?;
     tail.trim().parse::<usize>().ok()?.checked_sub(1)
 }
 
 /// 42601 at a token.
-pub fn near(text: &str, token: &TokenWithSpan) -> DbError {
+pub fn syntax_error_near(text: &str, token: &TokenWithSpan) -> DbError {
     let (start, end) = (start_of(token.span), end_of(token.span));
     let shown = text.get(start..end).unwrap_or_default();
     DbError::postgres("42601", format!("syntax error at or near \"{shown}\"")).at(start)
 }
 
 /// 42601 at the end of the text.
-pub fn at_end(text: &str) -> DbError {
+pub fn syntax_error_at_end(text: &str) -> DbError {
     DbError::postgres("42601", "syntax error at end of input").at(text.len())
 }
 
@@ -45,25 +45,25 @@ pub fn at_end(text: &str) -> DbError {
 ///
 /// # Errors
 /// 42601 for what is not terminated.
-pub fn read(text: &str, dialect: Dialect) -> Result<Vec<TokenWithSpan>, DbError> {
+pub fn tokenize(text: &str, dialect: Dialect) -> Result<Vec<TokenWithSpan>, DbError> {
     let dialect: Box<dyn sqlparser::dialect::Dialect> = match dialect {
         Dialect::Postgres => Box::new(PostgreSqlDialect {}),
         Dialect::MySql | Dialect::MariaDb => Box::new(MySqlDialect {}),
         Dialect::Sqlite => Box::new(SQLiteDialect {}),
     };
-    let lines = Lines::of(text);
+    let lines = Lines::new(text);
     let mut tokens = Vec::new();
     Tokenizer::new(&*dialect, text)
         .tokenize_with_location_into_buf(&mut tokens)
-        .map_err(|error| lexical_error(text, lines.byte(error.location), &error.message))?;
+        .map_err(|error| lexical_error(text, lines.byte_offset(error.location), &error.message))?;
     for token in &mut tokens {
-        let place = |location| Location {
+        let to_byte_location = |location| Location {
             line: 1,
-            column: lines.byte(location) as u64 + 1,
+            column: lines.byte_offset(location) as u64 + 1,
         };
         token.span = Span {
-            start: place(token.span.start),
-            end: place(token.span.end),
+            start: to_byte_location(token.span.start),
+            end: to_byte_location(token.span.end),
         };
     }
     Ok(tokens)
@@ -92,7 +92,7 @@ struct Lines<'t> {
 }
 
 impl<'t> Lines<'t> {
-    fn of(text: &'t str) -> Lines<'t> {
+    fn new(text: &'t str) -> Lines<'t> {
         let after = text.match_indices('\n').map(|(i, _)| i + 1);
         Lines {
             text,
@@ -101,7 +101,7 @@ impl<'t> Lines<'t> {
     }
 
     /// The byte of a location, whose column counts characters from 1.
-    fn byte(&self, location: Location) -> usize {
+    fn byte_offset(&self, location: Location) -> usize {
         let line = (location.line as usize).saturating_sub(1);
         let Some(&start) = self.starts.get(line) else {
             return self.text.len();
@@ -190,7 +190,7 @@ impl<'t> Tokens<'t> {
     }
 
     /// The tokens from here on.
-    pub(super) fn ahead(&self) -> impl Iterator<Item = &'t Token> {
+    pub(super) fn remaining(&self) -> impl Iterator<Item = &'t Token> {
         self.tokens[self.at.min(self.tokens.len())..]
             .iter()
             .map(|t| &t.token)
@@ -215,8 +215,8 @@ impl<'t> Tokens<'t> {
     /// 42601 at the next token.
     pub(super) fn syntax_error(&self) -> DbError {
         match self.tokens.get(self.at).or(self.next.as_ref()) {
-            Some(token) => near(self.text, token),
-            None => at_end(self.text),
+            Some(token) => syntax_error_near(self.text, token),
+            None => syntax_error_at_end(self.text),
         }
     }
 
@@ -329,7 +329,7 @@ impl<'t> Tokens<'t> {
 }
 
 /// A quoted word that no text can contain, to carry something through `sqlparser`.
-pub(super) fn carrier(value: String, span: Span) -> TokenWithSpan {
+pub(super) fn placeholder_token(value: String, span: Span) -> TokenWithSpan {
     TokenWithSpan {
         token: Token::Word(Word {
             value,

@@ -8,7 +8,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::tokens::{self, is_keyword};
 
 /// Between which tokens the arguments stand, in `CREATE TRIGGER .. EXECUTE FUNCTION f(..)`.
-fn between(tokens: &[TokenWithSpan]) -> Option<(usize, usize)> {
+fn argument_range(tokens: &[TokenWithSpan]) -> Option<(usize, usize)> {
     let word = |i: usize, w: &str| tokens.get(i).is_some_and(|t| is_keyword(&t.token, w));
     let is_trigger = word(0, "CREATE") && (1..5).any(|i| word(i, "TRIGGER"));
     let execute = (0..tokens.len()).find(|i| is_trigger && word(*i, "EXECUTE"))?;
@@ -22,18 +22,18 @@ fn between(tokens: &[TokenWithSpan]) -> Option<(usize, usize)> {
 
 /// Takes the arguments out of a statement. [`arguments`] reads them from its text.
 pub(super) fn drop_arguments(tokens: &mut Vec<TokenWithSpan>) {
-    if let Some((from, to)) = between(tokens) {
+    if let Some((from, to)) = argument_range(tokens) {
         tokens.drain(from..to);
     }
 }
 
 /// The arguments that `CREATE TRIGGER` gives to the function; all of them are text.
 pub fn arguments(text: &str) -> Vec<Arc<str>> {
-    let Ok(mut tokens) = tokens::read(text, Dialect::Postgres) else {
+    let Ok(mut tokens) = tokens::tokenize(text, Dialect::Postgres) else {
         return Vec::new();
     };
     tokens.retain(|t| !matches!(t.token, Token::Whitespace(_)));
-    let Some((from, to)) = between(&tokens) else {
+    let Some((from, to)) = argument_range(&tokens) else {
         return Vec::new();
     };
     let argument = |token: &TokenWithSpan| match &token.token {

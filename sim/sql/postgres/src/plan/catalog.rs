@@ -10,7 +10,7 @@ use crate::plan::partition::{Bound, Partitioning};
 use crate::plan::qualified::PUBLIC;
 use crate::plan::routine::{Routine, RoutineId};
 use crate::plan::types::composite::RowType;
-use crate::plan::types::{Declared, EnumId, Type};
+use crate::plan::types::{DeclaredType, EnumId, Type};
 
 /// How a session calls the schema of its temporary tables.
 pub const TEMPORARY: &str = "pg_temp";
@@ -25,7 +25,7 @@ pub struct Column {
     /// Its name, case-folded as the server does.
     pub name: Arc<str>,
     /// Its declared type.
-    pub declared: Declared,
+    pub declared: DeclaredType,
     /// `NOT NULL`, also through a primary key.
     pub not_null: bool,
     /// The default; already of the column's type. No column references. For serial and identity
@@ -134,14 +134,14 @@ pub struct Index {
     /// The predicate of a partial index, over the row at range-table index 0.
     pub predicate: Option<Expr>,
     /// How many entries it had when it was built, if any: the planner reckons with that density.
-    pub built_with: Option<usize>,
+    pub entries_at_build: Option<usize>,
     /// The predicate's text, for people.
     pub predicate_text: Option<Arc<str>>,
 }
 
 /// What happens to children when their parent's key goes away.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Action {
+pub enum ReferentialAction {
     /// Refuse, checked at the end of the statement or transaction.
     #[default]
     NoAction,
@@ -169,9 +169,9 @@ pub struct ForeignKey {
     /// The unique index of the parent that the key refers to.
     pub parent_index: RelationId,
     /// `ON DELETE`.
-    pub on_delete: Action,
+    pub on_delete: ReferentialAction,
     /// `ON UPDATE`.
-    pub on_update: Action,
+    pub on_update: ReferentialAction,
     /// May be deferred.
     pub deferrable: bool,
     /// `INITIALLY DEFERRED`.
@@ -254,9 +254,9 @@ impl fmt::Debug for View {
 pub enum OnCommit {
     /// Nothing.
     #[default]
-    Keep,
+    PreserveRows,
     /// `DELETE ROWS`.
-    Empty,
+    DeleteRows,
     /// `DROP`: the table goes with them.
     Drop,
 }
@@ -277,7 +277,7 @@ pub struct Table {
     /// Indexes in the order of creation.
     pub indexes: Vec<Index>,
     /// The names of indexes that `CREATE INDEX CONCURRENTLY` has begun, and not or not yet finished.
-    pub unfinished: Vec<Arc<str>>,
+    pub unfinished_indexes: Vec<Arc<str>>,
     /// Its `EXCLUDE` constraints.
     pub exclusions: Vec<Exclusion>,
     /// Foreign keys held by this table.
@@ -285,7 +285,7 @@ pub struct Table {
     /// `fillfactor`, if given.
     pub fillfactor: Option<u32>,
     /// What the planner knows of its size: an index was built on it when it had rows.
-    pub counted: Option<Counted>,
+    pub stats: Option<TableStats>,
     /// Its triggers.
     pub triggers: Vec<Trigger>,
     /// The tables that it inherits from, or the partitioned table that it is a partition of.
@@ -304,7 +304,7 @@ pub struct Table {
 
 /// The size of a table when it was counted.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Counted {
+pub struct TableStats {
     /// Pages.
     pub pages: usize,
     /// Rows.
@@ -317,7 +317,7 @@ impl Table {
     /// The type of its rows.
     pub fn row_type(&self) -> RowType {
         let columns = self.columns.iter().filter(|c| !c.dropped);
-        RowType::of(&self.name, columns.map(|c| (&*c.name, c.declared.ty)))
+        RowType::new(&self.name, columns.map(|c| (&*c.name, c.declared.ty)))
     }
 
     /// A table without columns, which is not in the catalogue yet.
@@ -329,31 +329,31 @@ impl Table {
             columns: Vec::new(),
             checks: Vec::new(),
             indexes: Vec::new(),
-            unfinished: Vec::new(),
+            unfinished_indexes: Vec::new(),
             exclusions: Vec::new(),
             foreign_keys: Vec::new(),
             fillfactor: None,
-            counted: None,
+            stats: None,
             triggers: Vec::new(),
             parents: Vec::new(),
             partition: None,
             partitioned: None,
             view: None,
-            on_commit: OnCommit::Keep,
+            on_commit: OnCommit::PreserveRows,
             is_type: false,
         }
     }
 
     /// Removes an unfinished index from the list; whether it was there.
-    pub fn forget_unfinished(&mut self, name: &str) -> bool {
-        let before = self.unfinished.len();
-        self.unfinished.retain(|n| &**n != name);
-        self.unfinished.len() < before
+    pub fn remove_unfinished_index(&mut self, name: &str) -> bool {
+        let before = self.unfinished_indexes.len();
+        self.unfinished_indexes.retain(|n| &**n != name);
+        self.unfinished_indexes.len() < before
     }
 
     /// The planner knows that it is cheaper read from end to end, whatever its indexes.
     pub fn is_known_small(&self) -> bool {
-        self.counted.is_some_and(|counted| counted.is_small)
+        self.stats.is_some_and(|stats| stats.is_small)
     }
 
     /// The position of a live column.

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use crate::plan::catalog::{
-    Action, Check, Column, EnumType, Exclusion, Index, Sequence, Table, Trigger,
+    Check, Column, EnumType, Exclusion, Index, ReferentialAction, Sequence, Table, Trigger,
 };
 use crate::plan::expr::Expr;
 use crate::plan::partition::Bound;
 use crate::plan::query::Query;
 use crate::plan::routine::Routine;
-use crate::plan::types::Declared;
+use crate::plan::types::DeclaredType;
 
 /// A change of the schema.
 ///
@@ -82,11 +82,11 @@ pub enum Ddl {
     /// `ALTER TYPE .. ADD VALUE`.
     AddLabel {
         /// The enumeration.
-        of: Arc<EnumType>,
+        enum_type: Arc<EnumType>,
         /// The new label.
         label: Arc<str>,
         /// Before which of the others; `None`: it is the last one.
-        at: Option<usize>,
+        before: Option<usize>,
         /// `IF NOT EXISTS`.
         if_not_exists: bool,
     },
@@ -256,7 +256,7 @@ pub enum AlterTable {
         /// The column.
         column: usize,
         /// Its new type.
-        declared: Declared,
+        declared: DeclaredType,
         /// The new value of a row, over the old one.
         value: Expr,
         /// The server writes the table anew for it.
@@ -301,9 +301,9 @@ pub struct NewForeignKey {
     /// The position of the parent's unique index.
     pub parent_index: usize,
     /// `ON DELETE`.
-    pub on_delete: Action,
+    pub on_delete: ReferentialAction,
     /// `ON UPDATE`.
-    pub on_update: Action,
+    pub on_update: ReferentialAction,
     /// May be deferred.
     pub deferrable: bool,
     /// `INITIALLY DEFERRED`.

@@ -33,9 +33,10 @@ pub mod write;
 pub(crate) use crate::bind::STAR;
 pub use crate::bind::variables;
 pub use crate::bind::{
-    argument_variables, column_map, descendants, lower, lower_inside, lower_sent, variable_type,
+    argument_variables, bind, bind_in_routine, bind_with_values, column_map, descendants,
+    variable_type,
 };
-pub use row_order::{is_bag, is_blind};
+pub use row_order::{is_order_independent, yields_same_bag};
 
 /// What to do.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,7 +60,7 @@ pub struct TableLock {
     /// the stronger mode.
     pub mode: TableLockMode,
     /// The planner looks for ways to find rows of it, and locks all its indexes alike.
-    pub indexes: bool,
+    pub locks_indexes: bool,
 }
 
 /// A statement of which no plan can be made.
@@ -67,25 +68,25 @@ pub struct TableLock {
 /// The server locks a table before it looks at its columns. So such a statement waits like any other, and may
 /// turn out right when the change of the schema is committed that it has waited for.
 #[derive(Clone, Debug)]
-pub struct Rejected {
+pub struct PlanError {
     /// Why.
     pub error: Box<DbError>,
     /// What the server has locked when it finds that out.
     pub locks: Vec<TableLock>,
 }
 
-impl From<DbError> for Rejected {
-    fn from(error: DbError) -> Rejected {
-        Rejected {
+impl From<DbError> for PlanError {
+    fn from(error: DbError) -> PlanError {
+        PlanError {
             error: Box::new(error),
             locks: Vec::new(),
         }
     }
 }
 
-impl From<Rejected> for DbError {
-    fn from(rejected: Rejected) -> Self {
-        *rejected.error
+impl From<PlanError> for DbError {
+    fn from(plan_error: PlanError) -> Self {
+        *plan_error.error
     }
 }
 
@@ -97,7 +98,7 @@ pub struct Plan {
     /// The types of `$1`, `$2`, ...
     pub params: Vec<types::Type>,
     /// Partitions were left out because of the values of parameters: the plan is good for these values.
-    pub for_values: bool,
+    pub is_parameter_specific: bool,
     /// The columns of the answer; empty if the statement returns no rows at all.
     pub columns: Vec<query::OutputColumn>,
     /// The command tag: `SELECT`, `INSERT`, `CREATE TABLE`.
@@ -106,5 +107,5 @@ pub struct Plan {
     /// locks them (that of analysis).
     pub locks: Vec<TableLock>,
     /// How many common table expressions there are: [`query::CteId`]s are below this.
-    pub ctes: u32,
+    pub cte_count: u32,
 }

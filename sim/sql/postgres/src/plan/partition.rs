@@ -45,7 +45,7 @@ pub struct Partitioning {
 
 /// One end of a range.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Edge {
+pub enum RangeDatum {
     /// `MINVALUE`.
     Min,
     /// A value.
@@ -73,9 +73,9 @@ pub enum Bound {
     /// `FROM (..) TO (..)`: the lower end included, the upper one not.
     Range {
         /// The lower end.
-        from: Vec<Edge>,
+        from: Vec<RangeDatum>,
         /// The upper end.
-        to: Vec<Edge>,
+        to: Vec<RangeDatum>,
     },
 }
 
@@ -108,17 +108,17 @@ fn hash(value: &Value, ty: Type) -> u64 {
     (hashed as u64).wrapping_add(0x49A0_F4DD_15E5_A8E3)
 }
 
-fn plain(a: &Value, b: &Value) -> Ordering {
+fn compare_values(a: &Value, b: &Value) -> Ordering {
     order(a, b, &Comparison::Plain)
 }
 
 /// A row's key against one end of a range.
-fn against(values: &[Value], edges: &[Edge]) -> Ordering {
+fn compare_key_to_bound(values: &[Value], edges: &[RangeDatum]) -> Ordering {
     for (value, edge) in values.iter().zip(edges) {
         let ordering = match edge {
-            Edge::Min => Ordering::Greater,
-            Edge::Max => Ordering::Less,
-            Edge::Value(edge) => plain(value, edge),
+            RangeDatum::Min => Ordering::Greater,
+            RangeDatum::Max => Ordering::Less,
+            RangeDatum::Value(edge) => compare_values(value, edge),
         };
         if ordering.is_ne() {
             return ordering;
@@ -128,13 +128,15 @@ fn against(values: &[Value], edges: &[Edge]) -> Ordering {
 }
 
 /// Two ends of ranges against each other.
-fn edges(a: &[Edge], b: &[Edge]) -> Ordering {
+fn compare_bounds(a: &[RangeDatum], b: &[RangeDatum]) -> Ordering {
     for pair in a.iter().zip(b) {
         let ordering = match pair {
-            (Edge::Min, Edge::Min) | (Edge::Max, Edge::Max) => return Ordering::Equal,
-            (Edge::Min, _) | (_, Edge::Max) => Ordering::Less,
-            (Edge::Max, _) | (_, Edge::Min) => Ordering::Greater,
-            (Edge::Value(a), Edge::Value(b)) => plain(a, b),
+            (RangeDatum::Min, RangeDatum::Min) | (RangeDatum::Max, RangeDatum::Max) => {
+                return Ordering::Equal;
+            }
+            (RangeDatum::Min, _) | (_, RangeDatum::Max) => Ordering::Less,
+            (RangeDatum::Max, _) | (_, RangeDatum::Min) => Ordering::Greater,
+            (RangeDatum::Value(a), RangeDatum::Value(b)) => compare_values(a, b),
         };
         if ordering.is_ne() {
             return ordering;
@@ -145,14 +147,14 @@ fn edges(a: &[Edge], b: &[Edge]) -> Ordering {
 
 impl Bound {
     /// Whether a row with these key values belongs to a partition that is not the default one.
-    pub fn admits(&self, values: &[Value]) -> bool {
+    pub fn accepts(&self, values: &[Value]) -> bool {
         match self {
             Bound::Default => false,
             Bound::List(list) => values.first().is_some_and(|value| {
                 list.iter().any(|known| match (known, value) {
                     (Value::Null, Value::Null) => true,
                     (Value::Null, _) | (_, Value::Null) => false,
-                    (known, value) => plain(known, value).is_eq(),
+                    (known, value) => compare_values(known, value).is_eq(),
                 })
             }),
             Bound::Hash {
@@ -165,8 +167,8 @@ impl Bound {
             }
             Bound::Range { from, to } => {
                 values.iter().all(|v| !v.is_null())
-                    && against(values, from).is_ge()
-                    && against(values, to).is_lt()
+                    && compare_key_to_bound(values, from).is_ge()
+                    && compare_key_to_bound(values, to).is_lt()
             }
         }
     }
@@ -177,7 +179,7 @@ impl Bound {
             (Bound::Default, Bound::Default) => true,
             (Bound::List(a), Bound::List(_)) => a
                 .iter()
-                .any(|value| other.admits(std::slice::from_ref(value))),
+                .any(|value| other.accepts(std::slice::from_ref(value))),
             (
                 Bound::Hash {
                     modulus: a,
@@ -194,7 +196,7 @@ impl Bound {
                 x % least == y % least
             }
             (Bound::Range { from: a, to: b }, Bound::Range { from: c, to: d }) => {
-                edges(a, d).is_lt() && edges(c, b).is_lt()
+                compare_bounds(a, d).is_lt() && compare_bounds(c, b).is_lt()
             }
             _ => false,
         }
@@ -210,10 +212,10 @@ impl Bound {
             (Bound::List(a), Bound::List(b)) => {
                 let least = |list: &[Value]| {
                     let values = list.iter().filter(|v| !v.is_null());
-                    values.min_by(|a, b| plain(a, b)).cloned()
+                    values.min_by(|a, b| compare_values(a, b)).cloned()
                 };
                 match (least(a), least(b)) {
-                    (Some(a), Some(b)) => plain(&a, &b),
+                    (Some(a), Some(b)) => compare_values(&a, &b),
                     // A partition of nothing but NULL comes after those of values.
                     (a, b) => b.is_some().cmp(&a.is_some()),
                 }
@@ -230,7 +232,7 @@ impl Bound {
                     ..
                 },
             ) => (a, x).cmp(&(b, y)),
-            (Bound::Range { from: a, .. }, Bound::Range { from: b, .. }) => edges(a, b),
+            (Bound::Range { from: a, .. }, Bound::Range { from: b, .. }) => compare_bounds(a, b),
             _ => Ordering::Equal,
         }
     }

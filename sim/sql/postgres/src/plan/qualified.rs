@@ -28,7 +28,7 @@ pub fn split(text: &str) -> (Option<String>, String) {
 }
 
 /// The names of a list such as that of `search_path`.
-pub fn list(text: &str) -> Vec<String> {
+pub fn parse_list(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut in_quotes = false;
     for c in text.chars() {
@@ -47,7 +47,7 @@ pub fn list(text: &str) -> Vec<String> {
 }
 
 /// An identifier as the server prints it: in quotes if it would be read as another one.
-pub fn identifier(name: &str) -> String {
+pub fn quote_identifier(name: &str) -> String {
     let plain = |(i, c): (usize, char)| {
         c == '_' || c.is_ascii_lowercase() || (i > 0 && (c.is_ascii_digit() || c == '$'))
     };
@@ -58,24 +58,24 @@ pub fn identifier(name: &str) -> String {
 }
 
 /// A name that means the same whatever the search path.
-pub fn full(schema: &str, name: &str) -> String {
-    format!("{}.{}", identifier(schema), identifier(name))
+pub fn full_name(schema: &str, name: &str) -> String {
+    format!("{}.{}", quote_identifier(schema), quote_identifier(name))
 }
 
 /// A relation as `regclass` prints it: with its schema only if the search path does not lead to it.
-pub fn shown(catalog: &dyn Catalog, schema: Option<&str>, name: &str) -> String {
+pub fn regclass_name(catalog: &dyn Catalog, schema: Option<&str>, name: &str) -> String {
     let Some(schema) = schema else {
-        return identifier(name);
+        return quote_identifier(name);
     };
-    let id = |schema| catalog.relation(schema, name).as_ref().map(id_of);
+    let id = |schema| catalog.relation(schema, name).as_ref().map(relation_id);
     match id(None) == id(Some(schema)) {
-        true => identifier(name),
-        false => full(schema, name),
+        true => quote_identifier(name),
+        false => full_name(schema, name),
     }
 }
 
 /// The number of a relation; views of the server have none here.
-fn id_of(relation: &Relation) -> Option<RelationId> {
+fn relation_id(relation: &Relation) -> Option<RelationId> {
     match relation {
         Relation::Table(table) => Some(table.id),
         Relation::Sequence(sequence) => Some(sequence.id),

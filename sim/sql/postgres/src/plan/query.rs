@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::plan::catalog::{Sequence, Table, VirtualTable};
-use crate::plan::cost::Ways;
+use crate::plan::cost::AccessPaths;
 use crate::plan::expr::{Aggregate, Comparison, Expr, SetFunction, Window};
 use crate::plan::routine::Routine;
 use crate::plan::types::Type;
@@ -110,22 +110,22 @@ pub struct Source {
     /// The `WHERE` conjuncts, in the order written.
     pub filter: Vec<Conjunct>,
     /// If one stored table is read: the ways to its rows, of which the cheapest is taken.
-    pub ways: Option<Box<Ways>>,
+    pub access_paths: Option<Box<AccessPaths>>,
     /// If one stored table is read, whose rows must be among those of a sub-select that locks rows: how the
     /// planner decides whether that is run again for each row.
-    pub rerun: Option<Box<Rerun>>,
+    pub rescan: Option<Box<RescanCandidate>>,
 }
 
 /// `column IN (SELECT .. FOR UPDATE)`: joined to what the sub-select gives once, or run again for each
 /// row of the table that passes everything else. The planner does the latter where it expects one row.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Rerun {
+pub struct RescanCandidate {
     /// The condition, by its position in the filter.
     pub conjunct: usize,
     /// The ways to the rows that pass all other conditions.
-    pub outer: Ways,
+    pub outer: AccessPaths,
     /// The ways to the rows that have one value in the column.
-    pub lookup: Ways,
+    pub lookup: AccessPaths,
     /// No two rows have the same value in the column.
     pub unique: bool,
 }
@@ -240,7 +240,7 @@ impl Source {
     ///
     /// An outer join keeps the rows of its preserved side whatever its `ON` says. And a row of its other side keeps
     /// NULLs from standing in its place, which matters unless those would not pass either.
-    pub fn conditions_of(&self, entry: usize) -> (Vec<&Conjunct>, Vec<&Conjunct>) {
+    pub fn split_conditions(&self, entry: usize) -> (Vec<&Conjunct>, Vec<&Conjunct>) {
         let here = 1u64 << entry;
         let mut needed: Vec<&Conjunct> = self.filter.iter().collect();
         let mut others = Vec::new();
@@ -253,13 +253,13 @@ impl Source {
         }) = node
         {
             let is_left = left.entries() & here != 0;
-            let (is_optional, is_preserved) = match kind {
+            let (is_nullable, is_preserved) = match kind {
                 Join::Cross | Join::Inner => (false, false),
                 Join::Left => (!is_left, is_left),
                 Join::Right => (is_left, !is_left),
                 Join::Full => (true, true),
             };
-            if is_optional {
+            if is_nullable {
                 let stays = |c: &Conjunct| {
                     rejects_nulls(&c.expr, entry) && (!is_preserved || c.uses == here)
                 };
@@ -276,19 +276,21 @@ impl Source {
 }
 
 /// Whether a condition is known not to be true if all columns of an entry are NULL.
-fn rejects_nulls(condition: &Expr, of: usize) -> bool {
-    fn is_null(expr: &Expr, of: usize) -> bool {
+fn rejects_nulls(condition: &Expr, target_entry: usize) -> bool {
+    fn is_null(expr: &Expr, target_entry: usize) -> bool {
         match expr {
-            Expr::Column { level, entry, .. } => *level == 0 && *entry as usize == of,
-            Expr::Cast { expr, .. } | Expr::Not(expr) => is_null(expr, of),
-            Expr::Compare { sides, .. } => is_null(&sides.0, of) || is_null(&sides.1, of),
+            Expr::Column { level, entry, .. } => *level == 0 && *entry as usize == target_entry,
+            Expr::Cast { expr, .. } | Expr::Not(expr) => is_null(expr, target_entry),
+            Expr::Compare { sides, .. } => {
+                is_null(&sides.0, target_entry) || is_null(&sides.1, target_entry)
+            }
             _ => false,
         }
     }
     match condition {
-        Expr::IsNull { expr, negated } => *negated && is_null(expr, of),
-        Expr::AnyOfArray { all, sides, .. } => !all && is_null(&sides.0, of),
-        other => is_null(other, of),
+        Expr::IsNull { expr, negated } => *negated && is_null(expr, target_entry),
+        Expr::AnyOfArray { all, sides, .. } => !all && is_null(&sides.0, target_entry),
+        other => is_null(other, target_entry),
     }
 }
 
@@ -412,7 +414,7 @@ pub struct SortKey {
 
 /// The four strengths of row locks, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Strength {
+pub enum LockStrength {
     /// `FOR KEY SHARE`.
     KeyShare,
     /// `FOR SHARE`.
@@ -425,7 +427,7 @@ pub enum Strength {
 
 /// What to do when a row cannot be locked at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum OnBusy {
+pub enum LockWaitPolicy {
     /// Wait.
     #[default]
     Wait,
@@ -441,9 +443,9 @@ pub struct RowLock {
     /// The entry.
     pub entry: usize,
     /// How strong.
-    pub strength: Strength,
+    pub strength: LockStrength,
     /// If it is busy.
-    pub busy: OnBusy,
+    pub wait_policy: LockWaitPolicy,
 }
 
 /// A common table expression that is computed at most once in a statement: when it is first read,
@@ -487,15 +489,15 @@ pub struct SubPlan {
     /// The query.
     pub query: Query,
     /// What is wanted of it.
-    pub wanted: Wanted,
+    pub kind: SubqueryKind,
     /// Does not depend on any outer row: run at most once in a statement, when first needed
     /// (PostgreSQL's InitPlan, or a hashed sub-plan).
-    pub once: bool,
+    pub uncorrelated: bool,
 }
 
 /// What an expression wants of a sub-select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum SubqueryKind {
     /// One value: NULL if there is no row, error 21000 at the second row.
     Scalar,
     /// Whether there is a row: stop at the first.

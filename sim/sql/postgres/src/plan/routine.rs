@@ -8,7 +8,7 @@ use crate::parse::plpgsql;
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::OutputColumn;
 use crate::plan::types::composite::RowType;
-use crate::plan::types::{Declared, Type};
+use crate::plan::types::{DeclaredType, Type};
 
 /// A function by its object id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -18,7 +18,7 @@ pub struct RoutineId(pub u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ArgumentType {
     /// A type.
-    Declared(Declared),
+    Declared(DeclaredType),
     /// `anyelement`: in each call, one type for all arguments that are declared so.
     AnyElement,
     /// `anynonarray`: as `anyelement`, but no array.
@@ -83,7 +83,7 @@ pub struct Routine {
     /// What is given to it.
     pub args: Vec<Argument>,
     /// Variables that hold its result: the columns of `RETURNS TABLE`, `OUT` arguments.
-    pub outputs: Vec<(Arc<str>, Declared)>,
+    pub outputs: Vec<(Arc<str>, DeclaredType)>,
     /// What it returns.
     pub returns: Returns,
     /// `IMMUTABLE`, `STABLE`, `VOLATILE`.
@@ -111,16 +111,16 @@ impl Routine {
     }
 
     /// Whether another function has the same name and argument types, so that there cannot be both.
-    pub fn is_same(&self, other: &Routine) -> bool {
-        self.schema == other.schema && self.name == other.name && self.has_args_of(other)
+    pub fn has_same_signature(&self, other: &Routine) -> bool {
+        self.schema == other.schema && self.name == other.name && self.has_same_arg_types(other)
     }
 
     /// Whether another function has the same argument types.
-    pub fn has_args_of(&self, other: &Routine) -> bool {
+    pub fn has_same_arg_types(&self, other: &Routine) -> bool {
         let types = |routine: &Routine| -> Vec<ArgumentType> {
             let plain = |ty| match ty {
                 ArgumentType::Declared(declared) => {
-                    ArgumentType::Declared(Declared::from(declared.ty))
+                    ArgumentType::Declared(DeclaredType::from(declared.ty))
                 }
                 other => other,
             };
@@ -157,7 +157,7 @@ impl Routine {
     }
 
     /// The type of its result in a call with these (resolved) argument types.
-    pub fn result(&self, types: &[Type]) -> Type {
+    pub fn result_type(&self, types: &[Type]) -> Type {
         match &self.returns {
             Returns::Value(ArgumentType::Declared(declared)) => declared.ty,
             Returns::Value(_) => {
@@ -178,7 +178,7 @@ impl Routine {
 /// The type of a row with these columns.
 pub fn row_type(columns: &[OutputColumn]) -> RowType {
     let fields = columns.iter().map(|column| (&*column.name, column.ty));
-    RowType::of("record", fields)
+    RowType::new("record", fields)
 }
 
 /// The text says all that the tree does.

@@ -19,79 +19,89 @@ use crate::plan::write::{ConflictAction, Insert, Write};
 use crate::plan::{Plan, PlanKind};
 
 /// Whether a statement does the same whatever the order in which its tables keep their rows.
-pub fn is_blind(plan: &Plan) -> bool {
+pub fn is_order_independent(plan: &Plan) -> bool {
     match &plan.kind {
-        PlanKind::Query(query) => is_blind_query(query),
-        PlanKind::Write(write) => is_blind_write(write),
+        PlanKind::Query(query) => is_order_independent_query(query),
+        PlanKind::Write(write) => is_order_independent_write(write),
         PlanKind::Ddl(_) | PlanKind::Do(_) => false,
     }
 }
 
 /// Whether a query finds the same rows, in any order: enough for whoever asks only if there are any.
-pub fn is_bag(plan: &Plan) -> bool {
+pub fn yields_same_bag(plan: &Plan) -> bool {
     match &plan.kind {
-        PlanKind::Query(query) => is_bag_query(query) || is_blind_query(query),
+        PlanKind::Query(query) => is_bag_query(query) || is_order_independent_query(query),
         PlanKind::Write(_) | PlanKind::Ddl(_) | PlanKind::Do(_) => false,
     }
 }
 
-fn is_blind_write(write: &Write) -> bool {
+fn is_order_independent_write(write: &Write) -> bool {
     match write {
-        Write::Insert(insert) => is_blind_insert(insert),
+        Write::Insert(insert) => is_order_independent_insert(insert),
         Write::Update(update) => {
             update.with.is_empty()
                 && update.rows.is_empty()
-                && is_stored_whole(&update.table)
-                && finds_one(&update.source)
-                && update.set.iter().all(|set| once(&set.value))
-                && update.returning.exprs.iter().all(once)
+                && is_plain_keyed_table(&update.table)
+                && is_unique_lookup(&update.source)
+                && update
+                    .set
+                    .iter()
+                    .all(|set| is_safe_in_fixed_order(&set.value))
+                && update.returning.exprs.iter().all(is_safe_in_fixed_order)
         }
         Write::Delete(delete) => {
             delete.with.is_empty()
-                && is_stored_whole(&delete.table)
-                && finds_one(&delete.source)
-                && delete.returning.exprs.iter().all(once)
+                && is_plain_keyed_table(&delete.table)
+                && is_unique_lookup(&delete.source)
+                && delete.returning.exprs.iter().all(is_safe_in_fixed_order)
         }
         Write::Merge(_) => false,
     }
 }
 
-fn is_blind_insert(insert: &Insert) -> bool {
+fn is_order_independent_insert(insert: &Insert) -> bool {
     let conflict = insert.conflict.as_ref().map(|conflict| &conflict.action);
     let resolves = match conflict {
         None | Some(ConflictAction::Nothing) => true,
         Some(ConflictAction::Update { set, filter }) => {
-            set.iter().all(|set| once(&set.value)) && filter.iter().all(once)
+            set.iter().all(|set| is_safe_in_fixed_order(&set.value))
+                && filter.iter().all(is_safe_in_fixed_order)
         }
     };
     insert.with.is_empty()
-        && is_stored_whole(&insert.table)
-        && insert.source.as_deref().is_none_or(is_blind_query)
-        && insert.values.iter().all(once)
+        && is_plain_keyed_table(&insert.table)
+        && insert
+            .source
+            .as_deref()
+            .is_none_or(is_order_independent_query)
+        && insert.values.iter().all(is_safe_in_fixed_order)
         && resolves
-        && insert.returning.exprs.iter().all(once)
+        && insert.returning.exprs.iter().all(is_safe_in_fixed_order)
 }
 
 /// The table has its rows itself, all of them, and each has a key of its own.
-fn is_stored_whole(table: &Table) -> bool {
+fn is_plain_keyed_table(table: &Table) -> bool {
     table.partitioned.is_none()
         && table.partition.is_none()
-        && table.indexes.iter().any(|index| identifies(table, index))
+        && table
+            .indexes
+            .iter()
+            .any(|index| identifies_rows(table, index))
 }
 
 /// Every row has a key in this index, and no two have the same.
-fn identifies(table: &Table, index: &Index) -> bool {
+fn identifies_rows(table: &Table, index: &Index) -> bool {
     let has_value = |column: Option<usize>| column.is_some_and(|c| table.columns[c].not_null);
-    forbids_equals(index) && index.keys.iter().all(|key| has_value(key.column))
+    enforces_uniqueness(index) && index.keys.iter().all(|key| has_value(key.column))
 }
 
 /// No two rows have equal keys in this index, NULLs aside.
-fn forbids_equals(index: &Index) -> bool {
+fn enforces_uniqueness(index: &Index) -> bool {
     let plain = index.keys.iter().all(|key| key.column.is_some());
     index.unique && !index.deferrable && index.predicate.is_none() && plain
 }
 
-fn is_blind_query(query: &Query) -> bool {
+fn is_order_independent_query(query: &Query) -> bool {
     if !query.with.is_empty() || query.with_ties {
         return false;
     }
@@ -99,31 +109,32 @@ fn is_blind_query(query: &Query) -> bool {
         return false;
     }
     match &query.body {
-        Body::Values(rows) => rows.iter().flatten().all(once),
-        Body::Select(select) => is_blind_select(query, select),
+        Body::Values(rows) => rows.iter().flatten().all(is_safe_in_fixed_order),
+        Body::Select(select) => is_order_independent_select(query, select),
         Body::Set { .. } => false,
     }
 }
 
-fn is_blind_select(query: &Query, select: &Select) -> bool {
+fn is_order_independent_select(query: &Query, select: &Select) -> bool {
     let source = &select.source;
     if !select.windows.is_empty() || select.distinct != Distinct::No {
         return false;
     }
     if source.from.is_none() && select.grouping.is_none() {
         let mut filter = source.filter.iter();
-        return filter.all(|c| once(&c.expr)) && select.targets.iter().all(once);
+        return filter.all(|c| is_safe_in_fixed_order(&c.expr))
+            && select.targets.iter().all(is_safe_in_fixed_order);
     }
     if select.grouping.is_some() {
         // Of one group, one row.
         let keys = select.grouping.iter().flat_map(|grouping| &grouping.keys);
         return keys.count() == 0 && query.locks.is_empty() && is_bag_select(select);
     }
-    if finds_one(source) {
-        return select.targets.iter().all(once);
+    if is_unique_lookup(source) {
+        return select.targets.iter().all(is_safe_in_fixed_order);
     }
     is_bag_source(source)
-        && select.targets.iter().all(row_wise)
+        && select.targets.iter().all(is_pure_per_row)
         && source
             .range
             .iter()
@@ -146,7 +157,7 @@ fn sorts_by_key(query: &Query, select: &Select, entry: usize) -> bool {
         })
     };
     let by_key = |index: &Index| {
-        identifies(table, index) && index.keys.iter().all(|key| key.column.is_some_and(sorts))
+        identifies_rows(table, index) && index.keys.iter().all(|key| key.column.is_some_and(sorts))
     };
     table.indexes.iter().any(by_key)
 }
@@ -158,7 +169,7 @@ fn is_bag_query(query: &Query) -> bool {
         && query.offset.is_none()
         && query.locks.is_empty()
         && match &query.body {
-            Body::Values(rows) => rows.iter().flatten().all(row_wise),
+            Body::Values(rows) => rows.iter().flatten().all(is_pure_per_row),
             Body::Select(select) => is_bag_select(select),
             Body::Set { .. } => false,
         }
@@ -173,13 +184,13 @@ fn is_bag_select(select: &Select) -> bool {
                 .aggregates
                 .iter()
                 .all(|a| is_bag_aggregate(&select.source, a))
-            && grouping.having.iter().all(row_wise)
+            && grouping.having.iter().all(is_pure_per_row)
     });
     select.windows.is_empty()
         && select.distinct == Distinct::No
         && grouped
         && is_bag_source(&select.source)
-        && select.targets.iter().all(row_wise)
+        && select.targets.iter().all(is_pure_per_row)
 }
 
 fn is_bag_aggregate(source: &Source, aggregate: &Aggregate) -> bool {
@@ -194,8 +205,8 @@ fn is_bag_aggregate(source: &Source, aggregate: &Aggregate) -> bool {
         _ => false,
     };
     keeps
-        && aggregate.args.iter().all(row_wise)
-        && aggregate.filter.iter().all(row_wise)
+        && aggregate.args.iter().all(is_pure_per_row)
+        && aggregate.filter.iter().all(is_pure_per_row)
         && aggregate.order.is_empty()
 }
 
@@ -238,47 +249,52 @@ fn is_bag_source(source: &Source) -> bool {
     let entries = source.range.iter().all(|entry| {
         entry.members.is_none()
             && match &entry.kind {
-                RangeKind::Table(table) => is_stored_whole(table),
+                RangeKind::Table(table) => is_plain_keyed_table(table),
                 RangeKind::Subquery(query) => !entry.lateral && is_bag_query(query),
                 _ => false,
             }
     });
-    entries && source.from.iter().all(joins) && source.filter.iter().all(passes)
+    entries && source.from.iter().all(is_bag_join) && source.filter.iter().all(is_pure_conjunct)
 }
 
-fn joins(from: &From) -> bool {
+fn is_bag_join(from: &From) -> bool {
     match from {
         From::Entry(_) => true,
         From::Join {
             left, right, on, ..
-        } => joins(left) && joins(right) && on.iter().all(passes),
+        } => is_bag_join(left) && is_bag_join(right) && on.iter().all(is_pure_conjunct),
     }
 }
 
-fn passes(conjunct: &Conjunct) -> bool {
-    !conjunct.volatile && row_wise(&conjunct.expr)
+fn is_pure_conjunct(conjunct: &Conjunct) -> bool {
+    !conjunct.volatile && is_pure_per_row(&conjunct.expr)
 }
 
 /// At most one row of one table, by all columns of a unique key.
-fn finds_one(source: &Source) -> bool {
+fn is_unique_lookup(source: &Source) -> bool {
     let ([entry], Some(From::Entry(0))) = (&source.range[..], &source.from) else {
         return false;
     };
     let RangeKind::Table(table) = &entry.kind else {
         return false;
     };
-    let fixed = |column: usize| source.filter.iter().any(|c| fixes(&c.expr, column));
+    let fixed = |column: usize| {
+        source
+            .filter
+            .iter()
+            .any(|c| equates_to_constant(&c.expr, column))
+    };
     let by_key = |index: &Index| {
-        forbids_equals(index) && index.keys.iter().all(|key| key.column.is_some_and(fixed))
+        enforces_uniqueness(index) && index.keys.iter().all(|key| key.column.is_some_and(fixed))
     };
     entry.members.is_none()
-        && is_stored_whole(table)
+        && is_plain_keyed_table(table)
         && table.indexes.iter().any(by_key)
-        && source.filter.iter().all(passes)
+        && source.filter.iter().all(is_pure_conjunct)
 }
 
 /// `column = something that is the same for all rows`.
-fn fixes(expr: &Expr, column: usize) -> bool {
+fn equates_to_constant(expr: &Expr, column: usize) -> bool {
     let Expr::Compare {
         op: Compare::Eq,
         by: Comparison::Plain,
@@ -302,7 +318,9 @@ fn is_constant(expr: &Expr) -> bool {
     match expr {
         Expr::Const(_) | Expr::Param(_) => true,
         Expr::Column { level, .. } => *level > 0,
-        Expr::Subquery(plan) | Expr::Exists(plan) => plan.once && is_blind_plan(expr, plan),
+        Expr::Subquery(plan) | Expr::Exists(plan) => {
+            plan.uncorrelated && is_order_independent_subplan(expr, plan)
+        }
         Expr::Cast { expr, .. } => is_constant(expr),
         Expr::Call { args, .. } => args.iter().all(is_constant),
         Expr::Host { function, args } => {
@@ -313,21 +331,21 @@ fn is_constant(expr: &Expr) -> bool {
     }
 }
 
-fn is_blind_plan(expr: &Expr, plan: &SubPlan) -> bool {
+fn is_order_independent_subplan(expr: &Expr, plan: &SubPlan) -> bool {
     match expr {
         // Whether there is a row, or what rows there are.
         Expr::Exists(_) | Expr::AnyOfRows { .. } => {
             // It may be run for each row, and must then lock nothing.
             is_bag_query(&plan.query)
-                || (plan.query.locks.is_empty() && is_blind_query(&plan.query))
+                || (plan.query.locks.is_empty() && is_order_independent_query(&plan.query))
         }
-        _ => is_blind_query(&plan.query),
+        _ => is_order_independent_query(&plan.query),
     }
 }
 
 /// Computed row by row in any order, as often as the search for rows has it: never fails, does
 /// nothing, and follows from the row.
-fn row_wise(expr: &Expr) -> bool {
+fn is_pure_per_row(expr: &Expr) -> bool {
     if is_constant(expr) {
         return true;
     }
@@ -335,70 +353,81 @@ fn row_wise(expr: &Expr) -> bool {
         Expr::Column { .. } | Expr::Group { .. } => true,
         Expr::Cast { expr, from, to, .. } => {
             // Between the widths of integers it fails with one message; the widening ones never do.
-            row_wise(expr) && is_integer(*from) && matches!(to, Type::Int8)
+            is_pure_per_row(expr) && is_integer(*from) && matches!(to, Type::Int8)
         }
         Expr::Call { function, args } => {
             let total = matches!(
                 function,
                 Function::Concat | Function::ConcatAll | Function::Lower | Function::Upper
             );
-            total && args.iter().all(row_wise)
+            total && args.iter().all(is_pure_per_row)
         }
-        Expr::Exists(plan) => is_blind_plan(expr, plan),
+        Expr::Exists(plan) => is_order_independent_subplan(expr, plan),
         Expr::AnyOfRows { left, plan, .. } => {
-            left.iter().all(|(e, _)| row_wise(e)) && is_blind_plan(expr, plan)
+            left.iter().all(|(e, _)| is_pure_per_row(e)) && is_order_independent_subplan(expr, plan)
         }
         Expr::And(list) | Expr::Or(list) | Expr::Coalesce(list) | Expr::Array(list) => {
-            list.iter().all(row_wise)
+            list.iter().all(is_pure_per_row)
         }
         Expr::Not(inner) | Expr::IsNull { expr: inner, .. } | Expr::IsBool { expr: inner, .. } => {
-            row_wise(inner)
+            is_pure_per_row(inner)
         }
         Expr::Compare { sides, .. }
         | Expr::Distinct { sides, .. }
         | Expr::NullIf { sides, .. }
-        | Expr::AnyOfArray { sides, .. } => row_wise(&sides.0) && row_wise(&sides.1),
+        | Expr::AnyOfArray { sides, .. } => is_pure_per_row(&sides.0) && is_pure_per_row(&sides.1),
         Expr::Case {
             branches,
             otherwise,
         } => {
             let mut branches = branches.iter();
-            branches.all(|(c, r)| row_wise(c) && row_wise(r)) && row_wise(otherwise)
+            branches.all(|(c, r)| is_pure_per_row(c) && is_pure_per_row(r))
+                && is_pure_per_row(otherwise)
         }
         _ => false,
     }
 }
 
 /// Computed for rows that come in an order of their own: may fail, and may do something.
-fn once(expr: &Expr) -> bool {
+fn is_safe_in_fixed_order(expr: &Expr) -> bool {
     match expr {
         Expr::Const(_) | Expr::Param(_) | Expr::Column { .. } => true,
         Expr::Subquery(plan) | Expr::Exists(plan) | Expr::ArraySubquery(plan) => {
-            is_blind_plan(expr, plan)
+            is_order_independent_subplan(expr, plan)
         }
         Expr::AnyOfRows { left, plan, .. } => {
-            left.iter().all(|(e, _)| once(e)) && is_blind_plan(expr, plan)
+            left.iter().all(|(e, _)| is_safe_in_fixed_order(e))
+                && is_order_independent_subplan(expr, plan)
         }
         Expr::And(list)
         | Expr::Or(list)
         | Expr::Coalesce(list)
         | Expr::Array(list)
-        | Expr::Extreme { args: list, .. }
+        | Expr::MinMax { args: list, .. }
         | Expr::Call { args: list, .. }
-        | Expr::Host { args: list, .. } => list.iter().all(once),
+        | Expr::Host { args: list, .. } => list.iter().all(is_safe_in_fixed_order),
         Expr::Not(inner)
         | Expr::IsNull { expr: inner, .. }
         | Expr::IsBool { expr: inner, .. }
-        | Expr::Cast { expr: inner, .. } => once(inner),
+        | Expr::Cast { expr: inner, .. } => is_safe_in_fixed_order(inner),
         Expr::Compare { sides, .. }
         | Expr::Distinct { sides, .. }
         | Expr::NullIf { sides, .. }
-        | Expr::AnyOfArray { sides, .. } => once(&sides.0) && once(&sides.1),
+        | Expr::AnyOfArray { sides, .. } => {
+            is_safe_in_fixed_order(&sides.0) && is_safe_in_fixed_order(&sides.1)
+        }
         Expr::Case {
             branches,
             otherwise,
-        } => branches.iter().all(|(c, r)| once(c) && once(r)) && once(otherwise),
-        Expr::CompareRows { fields, .. } => fields.iter().all(|(l, r, _)| once(l) && once(r)),
+        } => {
+            branches
+                .iter()
+                .all(|(c, r)| is_safe_in_fixed_order(c) && is_safe_in_fixed_order(r))
+                && is_safe_in_fixed_order(otherwise)
+        }
+        Expr::CompareRows { fields, .. } => fields
+            .iter()
+            .all(|(l, r, _)| is_safe_in_fixed_order(l) && is_safe_in_fixed_order(r)),
         _ => false,
     }
 }

@@ -4,7 +4,7 @@ use super::catalog::{Table, Timing, Trigger};
 
 /// What a statement does to a table, for triggers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum TriggerOp {
     /// `INSERT`.
     Insert,
     /// `UPDATE`.
@@ -13,26 +13,26 @@ pub enum Action {
     Delete,
 }
 
-impl Action {
+impl TriggerOp {
     /// `TG_OP`.
     pub fn name(self) -> &'static str {
         match self {
-            Action::Insert => "INSERT",
-            Action::Update => "UPDATE",
-            Action::Delete => "DELETE",
+            TriggerOp::Insert => "INSERT",
+            TriggerOp::Update => "UPDATE",
+            TriggerOp::Delete => "DELETE",
         }
     }
 }
 
 impl Table {
     /// Whether a trigger has a table of the changed rows.
-    pub fn asks_for_changes(&self) -> bool {
+    pub fn has_transition_tables(&self) -> bool {
         let mut triggers = self.triggers.iter();
         triggers.any(|t| t.old_table.is_some() || t.new_table.is_some())
     }
 
     /// Whether there is a trigger of this kind.
-    pub fn has_triggers(&self, timing: Timing, each_row: bool, action: Action) -> bool {
+    pub fn has_triggers(&self, timing: Timing, each_row: bool, action: TriggerOp) -> bool {
         self.triggers
             .iter()
             .any(|t| is_of_kind(t, timing, each_row, action))
@@ -40,13 +40,13 @@ impl Table {
 }
 
 /// Returns whether a trigger is enabled and fires at this time, level and event.
-pub fn is_of_kind(t: &Trigger, timing: Timing, each_row: bool, action: Action) -> bool {
+pub fn is_of_kind(t: &Trigger, timing: Timing, each_row: bool, action: TriggerOp) -> bool {
     t.enabled
         && t.timing == timing
         && t.each_row == each_row
         && match action {
-            Action::Insert => t.insert,
-            Action::Update => t.update,
-            Action::Delete => t.delete,
+            TriggerOp::Insert => t.insert,
+            TriggerOp::Update => t.update,
+            TriggerOp::Delete => t.delete,
         }
 }

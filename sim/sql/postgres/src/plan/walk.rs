@@ -31,7 +31,7 @@ pub fn operands(e: &mut Expr, depth: u32, visit: &mut Visit<'_>) {
         | Expr::Or(list)
         | Expr::Coalesce(list)
         | Expr::Array(list)
-        | Expr::Extreme { args: list, .. }
+        | Expr::MinMax { args: list, .. }
         | Expr::Call { args: list, .. }
         | Expr::Routine { args: list, .. }
         | Expr::Host { args: list, .. } => {
@@ -188,10 +188,10 @@ pub fn source(s: &mut Source, depth: u32, visit: &mut Visit<'_>) {
             }
         }
     }
-    let known = s.ways.iter_mut().map(|ways| &mut **ways);
-    let rerun = s.rerun.iter_mut();
-    for ways in known.chain(rerun.flat_map(|r| [&mut r.outer, &mut r.lookup])) {
-        for key in ways.list.iter_mut().flat_map(|way| &mut way.keys) {
+    let known = s.access_paths.iter_mut().map(|paths| &mut **paths);
+    let rerun = s.rescan.iter_mut();
+    for paths in known.chain(rerun.flat_map(|r| [&mut r.outer, &mut r.lookup])) {
+        for key in paths.index_paths.iter_mut().flat_map(|way| &mut way.keys) {
             expr(&mut key.operand, depth, visit);
         }
     }
@@ -328,7 +328,7 @@ fn host_volatility(function: HostFunction) -> Volatility {
 
 /// The outermost level that a query reads, counted from the query's own level (0: nothing around
 /// it).
-pub fn outermost(q: &Query) -> u32 {
+pub fn max_outer_level(q: &Query) -> u32 {
     let mut furthest = 0;
     query(&mut q.clone(), 0, &mut |e, depth| {
         if let Expr::Column { level, .. } | Expr::System { level, .. } | Expr::Group { level, .. } =

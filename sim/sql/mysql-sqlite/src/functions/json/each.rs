@@ -2,7 +2,7 @@
 
 use rowlock_model::{Dialect, Row, Value};
 
-use super::{Documents, Json, quote};
+use super::{Json, JsonContext, quote};
 use crate::exec::storage::Stop;
 
 /// The columns, without the hidden ones.
@@ -15,7 +15,7 @@ pub(crate) const COLUMNS: &[&str] = &[
 /// # Errors
 /// What is no document, or no path.
 pub(crate) fn rows(args: &[Value], deep: bool) -> Result<Vec<Row>, Stop> {
-    let reader = Documents {
+    let reader = JsonContext {
         name: "json_each",
         dialect: Dialect::Sqlite,
     };
@@ -25,13 +25,13 @@ pub(crate) fn rows(args: &[Value], deep: bool) -> Result<Vec<Row>, Stop> {
     let Some(document) = reader.document(text, 1)? else {
         return Ok(Vec::new());
     };
-    let mut list = List {
+    let mut list = RowBuilder {
         reader,
         rows: Vec::new(),
         deep,
     };
     let Some(path) = args.get(1) else {
-        list.begin(&document, 0, "$");
+        list.add_root(&document, 0, "$");
         return Ok(list.rows);
     };
     if path.is_null() {
@@ -41,62 +41,62 @@ pub(crate) fn rows(args: &[Value], deep: bool) -> Result<Vec<Row>, Stop> {
     if let Some(found) = list.reader.find(&document, &legs) {
         let found = found.clone();
         let root = list.reader.text(path);
-        list.begin(&found, offset_of(&document, &found), &root);
+        list.add_root(&found, offset_of(&document, &found), &root);
     }
     Ok(list.rows)
 }
 
-struct List {
-    reader: Documents<'static>,
+struct RowBuilder {
+    reader: JsonContext<'static>,
     rows: Vec<Row>,
     deep: bool,
 }
 
-impl List {
-    fn begin(&mut self, json: &Json, at: usize, path: &str) {
+impl RowBuilder {
+    fn add_root(&mut self, json: &Json, at: usize, path: &str) {
         match json {
-            Json::Array(_) | Json::Object(_) if !self.deep => self.members(json, at, at, path),
+            Json::Array(_) | Json::Object(_) if !self.deep => self.add_children(json, at, at, path),
             _ => {
-                self.row(Value::Null, json, (at, None), path, path);
+                self.add_row(Value::Null, json, (at, None), path, path);
                 if self.deep {
-                    self.members(json, at, at, path);
+                    self.add_children(json, at, at, path);
                 }
             }
         }
     }
 
     /// `head` is the number of the container itself, `at` the place of its value.
-    fn members(&mut self, json: &Json, head: usize, at: usize, path: &str) {
-        let mut place = at + header(payload(json));
+    fn add_children(&mut self, json: &Json, head: usize, at: usize, path: &str) {
+        let mut offset = at + header_size(payload_size(json));
         let parent = self.deep.then_some(head);
         match json {
             Json::Array(items) => {
                 for (i, item) in items.iter().enumerate() {
                     let full = format!("{path}[{i}]");
-                    self.row(Value::Int(i as i64), item, (place, parent), &full, path);
+                    self.add_row(Value::Int(i as i64), item, (offset, parent), &full, path);
                     if self.deep {
-                        self.members(item, place, place, &full);
+                        self.add_children(item, offset, offset, &full);
                     }
-                    place += size(item);
+                    offset += size(item);
                 }
             }
             Json::Object(members) => {
                 for (key, item) in members {
-                    let full = format!("{path}{}", leg(key));
-                    let own = (place, parent);
-                    self.row(Value::text(key.as_str()), item, own, &full, path);
+                    let full = format!("{path}{}", format_leg(key));
+                    let own = (offset, parent);
+                    self.add_row(Value::text(key.as_str()), item, own, &full, path);
                     let label = size(&Json::String(key.clone()));
                     if self.deep {
-                        self.members(item, place, place + label, &full);
+                        self.add_children(item, offset, offset + label, &full);
                     }
-                    place += label + size(item);
+                    offset += label + size(item);
                 }
             }
             _ => {}
         }
     }
 
-    fn row(
+    fn add_row(
         &mut self,
         key: Value,
         json: &Json,
@@ -104,7 +104,7 @@ impl List {
         full: &str,
         path: &str,
     ) {
-        let value = self.reader.scalar(json);
+        let value = self.reader.to_sql_value(json);
         let atom = match json {
             Json::Array(_) | Json::Object(_) => Value::Null,
             _ => value.clone(),
@@ -123,7 +123,7 @@ impl List {
 }
 
 /// A member as part of a path: in quotes unless it is a word.
-fn leg(key: &str) -> String {
+fn format_leg(key: &str) -> String {
     let is_word = key.starts_with(|c: char| c.is_ascii_alphabetic())
         && key.chars().all(|c| c.is_ascii_alphanumeric());
     match is_word {
@@ -136,7 +136,7 @@ fn leg(key: &str) -> String {
 // JSONB Format").
 
 /// How many bytes the payload of an element takes.
-fn payload(json: &Json) -> usize {
+fn payload_size(json: &Json) -> usize {
     match json {
         Json::Null | Json::Bool(_) => 0,
         Json::Number(text) => text.len(),
@@ -154,7 +154,7 @@ fn payload(json: &Json) -> usize {
     }
 }
 
-fn header(payload: usize) -> usize {
+fn header_size(payload: usize) -> usize {
     match payload {
         0..=11 => 1,
         12..=0xff => 2,
@@ -164,17 +164,17 @@ fn header(payload: usize) -> usize {
 }
 
 fn size(json: &Json) -> usize {
-    let payload = payload(json);
-    header(payload) + payload
+    let payload = payload_size(json);
+    header_size(payload) + payload
 }
 
 /// Where a part of a document stands in it: the first that is equal.
 fn offset_of(json: &Json, part: &Json) -> usize {
-    fn look(json: &Json, part: &Json, at: usize) -> Option<usize> {
+    fn search(json: &Json, part: &Json, at: usize) -> Option<usize> {
         if json == part {
             return Some(at);
         }
-        let mut place = at + header(payload(json));
+        let mut offset = at + header_size(payload_size(json));
         let items: Vec<(usize, &Json)> = match json {
             Json::Array(items) => items.iter().map(|item| (0, item)).collect(),
             Json::Object(members) => members
@@ -184,12 +184,12 @@ fn offset_of(json: &Json, part: &Json) -> usize {
             _ => Vec::new(),
         };
         for (label, item) in items {
-            if let Some(found) = look(item, part, place + label) {
+            if let Some(found) = search(item, part, offset + label) {
                 return Some(found);
             }
-            place += label + size(item);
+            offset += label + size(item);
         }
         None
     }
-    look(json, part, 0).unwrap_or(0)
+    search(json, part, 0).unwrap_or(0)
 }

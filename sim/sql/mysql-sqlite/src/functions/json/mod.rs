@@ -29,7 +29,7 @@ enum Json {
 
 /// One step of a path.
 #[derive(Clone, Debug, PartialEq)]
-enum Leg {
+enum PathLeg {
     Member(String),
     /// From the start.
     Element(usize),
@@ -48,18 +48,18 @@ pub(crate) fn call(
     args: &[Value],
     dialect: Dialect,
 ) -> Result<Value, Stop> {
-    let reader = Documents { name, dialect };
+    let reader = JsonContext { name, dialect };
     match function {
         Function::JsonObject | Function::JsonArray => return reader.build(function, args),
         Function::JsonSet | Function::JsonInsert | Function::JsonReplace => {
-            return reader.change(function, args);
+            return reader.modify(function, args);
         }
         Function::JsonQuote => {
             let json = match &args[0] {
                 Value::Null if dialect != Dialect::Sqlite => return Ok(Value::Null),
-                value => reader.value(value, b'v')?,
+                value => reader.to_json(value, b'v')?,
             };
-            return Ok(reader.shown(&json));
+            return Ok(reader.serialize(&json));
         }
         _ => {}
     }
@@ -68,7 +68,7 @@ pub(crate) fn call(
     }
     let text = reader.text(&args[0]);
     match function {
-        Function::JsonValid if is_no_text(&args[0]) && dialect == Dialect::MySql => {
+        Function::JsonValid if is_not_text(&args[0]) && dialect == Dialect::MySql => {
             return Ok(Value::Int(0));
         }
         Function::JsonValid => return Ok(Value::Int(i64::from(parse(&text).is_some()))),
@@ -87,19 +87,19 @@ pub(crate) fn call(
     let Some(document) = reader.document(&args[0], 1)? else {
         return Ok(Value::Null);
     };
-    reader.look(function, document, args)
+    reader.apply(function, document, args)
 }
 
-fn is_no_text(value: &Value) -> bool {
+fn is_not_text(value: &Value) -> bool {
     !matches!(value, Value::Text(_))
 }
 
-struct Documents<'a> {
+struct JsonContext<'a> {
     name: &'a str,
     dialect: Dialect,
 }
 
-impl Documents<'_> {
+impl JsonContext<'_> {
     fn text(&self, value: &Value) -> std::sync::Arc<str> {
         match self.dialect {
             Dialect::Sqlite => sqlite_text(value),
@@ -120,7 +120,7 @@ impl Documents<'_> {
         let text = self.text(value);
         if let Some(json) = parse(&text) {
             return Ok(Some(match self.dialect {
-                Dialect::MySql => normal(json),
+                Dialect::MySql => normalize(json),
                 _ => json,
             }));
         }
@@ -140,7 +140,7 @@ impl Documents<'_> {
         }
     }
 
-    fn path(&self, value: &Value) -> Result<Option<Vec<Leg>>, Stop> {
+    fn path(&self, value: &Value) -> Result<Option<Vec<PathLeg>>, Stop> {
         let text = self.text(value);
         if text.contains('*') {
             return Err(DbError::unsupported("a wildcard in a JSON path", None).into());
@@ -161,24 +161,24 @@ impl Documents<'_> {
     }
 
     /// `->` of SQLite takes a name or a position as well.
-    fn arrow_path(&self, value: &Value) -> Result<Option<Vec<Leg>>, Stop> {
+    fn arrow_path(&self, value: &Value) -> Result<Option<Vec<PathLeg>>, Stop> {
         if self.dialect != Dialect::Sqlite {
             return self.path(value);
         }
         match value {
-            Value::Int(i) if *i >= 0 => Ok(Some(vec![Leg::Element(*i as usize)])),
-            Value::Int(i) => Ok(Some(vec![Leg::FromEnd(i.unsigned_abs() as usize)])),
+            Value::Int(i) if *i >= 0 => Ok(Some(vec![PathLeg::Element(*i as usize)])),
+            Value::Int(i) => Ok(Some(vec![PathLeg::FromEnd(i.unsigned_abs() as usize)])),
             other => {
                 let text = self.text(other);
                 match text.starts_with('$') {
                     true => self.path(other),
-                    false => Ok(Some(vec![Leg::Member(text.to_string())])),
+                    false => Ok(Some(vec![PathLeg::Member(text.to_string())])),
                 }
             }
         }
     }
 
-    fn look(&self, function: Function, document: Json, args: &[Value]) -> Result<Value, Stop> {
+    fn apply(&self, function: Function, document: Json, args: &[Value]) -> Result<Value, Stop> {
         let found = match args.get(1) {
             None => Some(document.clone()),
             Some(path) if function != Function::JsonContains => {
@@ -191,7 +191,7 @@ impl Documents<'_> {
             Some(_) => Some(document.clone()),
         };
         Ok(match function {
-            Function::Json => self.shown(&document),
+            Function::Json => self.serialize(&document),
             Function::JsonExtract if args.len() > 2 => {
                 let mut items = Vec::new();
                 for path in &args[1..] {
@@ -207,24 +207,24 @@ impl Documents<'_> {
                 match items.is_empty() {
                     true => Value::Null,
                     false if self.dialect == Dialect::MariaDb => {
-                        let what = "several paths in JSON_EXTRACT";
-                        return Err(DbError::unsupported(what, None).into());
+                        let arg_kind = "several paths in JSON_EXTRACT";
+                        return Err(DbError::unsupported(arg_kind, None).into());
                     }
-                    false => self.shown(&Json::Array(items)),
+                    false => self.serialize(&Json::Array(items)),
                 }
             }
             Function::JsonExtract if self.dialect == Dialect::Sqlite => match &found {
-                Some(json) => self.scalar(json),
+                Some(json) => self.to_sql_value(json),
                 None => Value::Null,
             },
             Function::JsonExtract | Function::JsonArrow => match &found {
-                Some(json) => self.shown(json),
+                Some(json) => self.serialize(json),
                 None => Value::Null,
             },
             Function::JsonExtractText => match (&found, self.dialect) {
-                (Some(json), Dialect::Sqlite) => self.scalar(json),
+                (Some(json), Dialect::Sqlite) => self.to_sql_value(json),
                 (Some(Json::String(text)), _) => Value::text(text.as_str()),
-                (Some(json), _) => self.shown(json),
+                (Some(json), _) => self.serialize(json),
                 (None, _) => Value::Null,
             },
             Function::JsonValue => match (&found, self.dialect) {
@@ -232,7 +232,7 @@ impl Documents<'_> {
                 (Some(Json::String(text)), _) => Value::text(text.as_str()),
                 (Some(Json::Array(_) | Json::Object(_)), Dialect::MariaDb) => Value::Null,
                 (Some(Json::Bool(b)), Dialect::MariaDb) => Value::text(if *b { "1" } else { "0" }),
-                (Some(json), _) => self.shown(json),
+                (Some(json), _) => self.serialize(json),
             },
             Function::JsonLength => match (&found, self.dialect) {
                 (Some(Json::Array(items)), _) => Value::Int(items.len() as i64),
@@ -246,7 +246,7 @@ impl Documents<'_> {
                 None => Value::Null,
             },
             Function::JsonContains => {
-                let Some(wanted) = self.document(&args[1], 2)? else {
+                let Some(candidate) = self.document(&args[1], 2)? else {
                     return Ok(Value::Null);
                 };
                 let part = match args.get(2) {
@@ -259,7 +259,7 @@ impl Documents<'_> {
                     }
                 };
                 match part {
-                    Some(part) => Value::Int(i64::from(contains(part, &wanted))),
+                    Some(part) => Value::Int(i64::from(contains(part, &candidate))),
                     None if self.dialect == Dialect::MariaDb => Value::Int(0),
                     None => Value::Null,
                 }
@@ -272,22 +272,24 @@ impl Documents<'_> {
                     };
                     remove(&mut document, &legs);
                 }
-                self.shown(&document)
+                self.serialize(&document)
             }
         })
     }
 
-    fn find<'j>(&self, json: &'j Json, legs: &[Leg]) -> Option<&'j Json> {
+    fn find<'j>(&self, json: &'j Json, legs: &[PathLeg]) -> Option<&'j Json> {
         let mut json = json;
         for leg in legs {
             json = match (leg, json) {
-                (Leg::Member(name), Json::Object(members)) => {
+                (PathLeg::Member(name), Json::Object(members)) => {
                     &members.iter().find(|(key, _)| key == name)?.1
                 }
-                (Leg::Element(i), Json::Array(items)) => items.get(*i)?,
-                (Leg::FromEnd(i), Json::Array(items)) => items.get(items.len().checked_sub(*i)?)?,
+                (PathLeg::Element(i), Json::Array(items)) => items.get(*i)?,
+                (PathLeg::FromEnd(i), Json::Array(items)) => {
+                    items.get(items.len().checked_sub(*i)?)?
+                }
                 // What is no array is an array of itself.
-                (Leg::Element(0), _) if self.dialect != Dialect::Sqlite => json,
+                (PathLeg::Element(0), _) if self.dialect != Dialect::Sqlite => json,
                 _ => return None,
             };
         }
@@ -295,7 +297,7 @@ impl Documents<'_> {
     }
 
     /// A value as SQLite gives it to SQL: scalars as themselves.
-    fn scalar(&self, json: &Json) -> Value {
+    fn to_sql_value(&self, json: &Json) -> Value {
         match json {
             Json::Null => Value::Null,
             Json::Bool(b) => Value::Int(i64::from(*b)),
@@ -304,11 +306,11 @@ impl Documents<'_> {
                 Err(_) => Value::Float(text.parse().unwrap_or(0.0)),
             },
             Json::String(text) => Value::text(text.as_str()),
-            other => self.shown(other),
+            other => self.serialize(other),
         }
     }
 
-    fn shown(&self, json: &Json) -> Value {
+    fn serialize(&self, json: &Json) -> Value {
         let separators = match self.dialect {
             Dialect::Sqlite => (",", ":"),
             _ => (", ", ": "),
@@ -334,8 +336,8 @@ impl Documents<'_> {
     }
 
     /// An SQL value as JSON.
-    fn value(&self, value: &Value, what: u8) -> Result<Json, Stop> {
-        if what == b'j' && !value.is_null() {
+    fn to_json(&self, value: &Value, arg_kind: u8) -> Result<Json, Stop> {
+        if arg_kind == b'j' && !value.is_null() {
             return match self.document(value, 1)? {
                 Some(json) => Ok(json),
                 None => Ok(Json::String(self.text(value).to_string())),
@@ -343,7 +345,7 @@ impl Documents<'_> {
         }
         Ok(match value {
             Value::Null => Json::Null,
-            Value::Int(i) if what == b'b' => Json::Bool(*i != 0),
+            Value::Int(i) if arg_kind == b'b' => Json::Bool(*i != 0),
             Value::Int(i) => Json::Number(i.to_string()),
             Value::Decimal(d) => Json::Number(d.to_string()),
             Value::Float(x) => Json::Number(match self.dialect {
@@ -368,13 +370,13 @@ impl Documents<'_> {
     }
 
     fn build(&self, function: Function, args: &[Value]) -> Result<Value, Stop> {
-        let (mask, args) = masked(args);
+        let (mask, args) = split_mask(args);
         let mut values = Vec::new();
-        for (value, what) in args.iter().zip(mask) {
-            values.push(self.value(value, *what)?);
+        for (value, arg_kind) in args.iter().zip(mask) {
+            values.push(self.to_json(value, *arg_kind)?);
         }
         if function == Function::JsonArray {
-            return Ok(self.shown(&Json::Array(values)));
+            return Ok(self.serialize(&Json::Array(values)));
         }
         let mut members = Vec::new();
         for (pair, json) in args.chunks(2).zip(values.chunks(2)) {
@@ -395,14 +397,14 @@ impl Documents<'_> {
             members.push((key, json[1].clone()));
         }
         let object = Json::Object(members);
-        Ok(self.shown(&match self.dialect {
-            Dialect::MySql => sorted(object),
+        Ok(self.serialize(&match self.dialect {
+            Dialect::MySql => sort_members(object),
             _ => object,
         }))
     }
 
-    fn change(&self, function: Function, args: &[Value]) -> Result<Value, Stop> {
-        let (mask, args) = masked(args);
+    fn modify(&self, function: Function, args: &[Value]) -> Result<Value, Stop> {
+        let (mask, args) = split_mask(args);
         let paths_null = args[1..].iter().step_by(2).any(Value::is_null);
         if args[0].is_null() || (paths_null && self.dialect != Dialect::Sqlite) {
             return Ok(Value::Null);
@@ -418,22 +420,22 @@ impl Documents<'_> {
             let Some(legs) = self.path(at)? else {
                 return Ok(Value::Null);
             };
-            let value = self.value(value, mask[2 + 2 * i])?;
-            let may = (
+            let value = self.to_json(value, mask[2 + 2 * i])?;
+            let allow = (
                 function != Function::JsonReplace,
                 function != Function::JsonInsert,
             );
-            put(&mut document, &legs, value, may, self.dialect);
+            set_at_path(&mut document, &legs, value, allow, self.dialect);
         }
-        Ok(self.shown(&match self.dialect {
-            Dialect::MySql => sorted(document),
+        Ok(self.serialize(&match self.dialect {
+            Dialect::MySql => sort_members(document),
             _ => document,
         }))
     }
 }
 
 /// The kinds of the arguments, and they.
-fn masked(args: &[Value]) -> (&[u8], &[Value]) {
+fn split_mask(args: &[Value]) -> (&[u8], &[Value]) {
     match args.split_first() {
         Some((Value::Text(mask), rest)) => (mask.as_bytes(), rest),
         _ => (&[], args),
@@ -441,83 +443,89 @@ fn masked(args: &[Value]) -> (&[u8], &[Value]) {
 }
 
 /// Puts a value at a path; `may` says whether it may be new, and whether it may be there already.
-fn put(json: &mut Json, legs: &[Leg], value: Json, may: (bool, bool), dialect: Dialect) {
+fn set_at_path(
+    json: &mut Json,
+    legs: &[PathLeg],
+    value: Json,
+    allow: (bool, bool),
+    dialect: Dialect,
+) {
     let Some((leg, rest)) = legs.split_first() else {
-        if may.1 {
+        if allow.1 {
             *json = value;
         }
         return;
     };
     match (leg, json) {
-        (Leg::Member(name), Json::Object(members)) => {
+        (PathLeg::Member(name), Json::Object(members)) => {
             if let Some((_, found)) = members.iter_mut().find(|(key, _)| key == name) {
-                return put(found, rest, value, may, dialect);
+                return set_at_path(found, rest, value, allow, dialect);
             }
-            if !may.0 {
+            if !allow.0 {
                 return;
             }
             // SQLite makes what is missing on the way.
-            let made = match rest.first() {
+            let created = match rest.first() {
                 None => value,
                 Some(_) if dialect != Dialect::Sqlite => return,
                 Some(leg) => {
-                    let mut made = match leg {
-                        Leg::Member(_) => Json::Object(Vec::new()),
+                    let mut created = match leg {
+                        PathLeg::Member(_) => Json::Object(Vec::new()),
                         _ => Json::Array(Vec::new()),
                     };
-                    put(&mut made, rest, value, may, dialect);
-                    made
+                    set_at_path(&mut created, rest, value, allow, dialect);
+                    created
                 }
             };
-            members.push((name.clone(), made));
+            members.push((name.clone(), created));
         }
-        (Leg::Element(_) | Leg::FromEnd(_), Json::Array(items)) => {
-            let place = match leg {
-                Leg::FromEnd(i) => items.len().checked_sub(*i),
-                Leg::Element(i) if dialect == Dialect::Sqlite => {
+        (PathLeg::Element(_) | PathLeg::FromEnd(_), Json::Array(items)) => {
+            let position = match leg {
+                PathLeg::FromEnd(i) => items.len().checked_sub(*i),
+                PathLeg::Element(i) if dialect == Dialect::Sqlite => {
                     Some(*i).filter(|i| *i <= items.len())
                 }
-                Leg::Element(i) => Some((*i).min(items.len())),
-                Leg::Member(_) => None,
+                PathLeg::Element(i) => Some((*i).min(items.len())),
+                PathLeg::Member(_) => None,
             };
-            let Some(place) = place else { return };
-            match items.get_mut(place) {
-                Some(found) => put(found, rest, value, may, dialect),
-                None if may.0 && rest.is_empty() => items.push(value),
+            let Some(position) = position else { return };
+            match items.get_mut(position) {
+                Some(found) => set_at_path(found, rest, value, allow, dialect),
+                None if allow.0 && rest.is_empty() => items.push(value),
                 None => {}
             }
         }
-        (Leg::Element(0), json) if dialect != Dialect::Sqlite => {
-            put(json, rest, value, may, dialect);
+        (PathLeg::Element(0), json) if dialect != Dialect::Sqlite => {
+            set_at_path(json, rest, value, allow, dialect);
         }
-        (Leg::Element(_), json) if dialect != Dialect::Sqlite && may.0 && rest.is_empty() => {
+        (PathLeg::Element(_), json) if dialect != Dialect::Sqlite && allow.0 && rest.is_empty() => {
             *json = Json::Array(vec![json.clone(), value]);
         }
         _ => {}
     }
 }
 
-fn remove(json: &mut Json, legs: &[Leg]) {
+fn remove(json: &mut Json, legs: &[PathLeg]) {
     let Some((leg, rest)) = legs.split_first() else {
         return;
     };
     match (leg, json) {
-        (Leg::Member(name), Json::Object(members)) => {
+        (PathLeg::Member(name), Json::Object(members)) => {
             match (members.iter().position(|(key, _)| key == name), rest) {
-                (Some(place), []) => drop(members.remove(place)),
-                (Some(place), rest) => remove(&mut members[place].1, rest),
+                (Some(position), []) => drop(members.remove(position)),
+                (Some(position), rest) => remove(&mut members[position].1, rest),
                 (None, _) => {}
             }
         }
-        (Leg::Element(_) | Leg::FromEnd(_), Json::Array(items)) => {
-            let place = match leg {
-                Leg::Element(i) => Some(*i),
-                Leg::FromEnd(i) => items.len().checked_sub(*i),
-                Leg::Member(_) => None,
+        (PathLeg::Element(_) | PathLeg::FromEnd(_), Json::Array(items)) => {
+            let position = match leg {
+                PathLeg::Element(i) => Some(*i),
+                PathLeg::FromEnd(i) => items.len().checked_sub(*i),
+                PathLeg::Member(_) => None,
             };
-            match (place.filter(|place| *place < items.len()), rest) {
-                (Some(place), []) => drop(items.remove(place)),
-                (Some(place), rest) => remove(&mut items[place], rest),
+            match (position.filter(|position| *position < items.len()), rest) {
+                (Some(position), []) => drop(items.remove(position)),
+                (Some(position), rest) => remove(&mut items[position], rest),
                 (None, _) => {}
             }
         }
@@ -528,11 +536,11 @@ fn remove(json: &mut Json, legs: &[Leg]) {
 /// Whether a document contains another one (`JSON_CONTAINS`).
 fn contains(whole: &Json, part: &Json) -> bool {
     match (whole, part) {
-        (Json::Object(members), Json::Object(wanted)) => wanted.iter().all(|(key, value)| {
+        (Json::Object(members), Json::Object(candidate)) => candidate.iter().all(|(key, value)| {
             let found = members.iter().find(|(k, _)| k == key);
             found.is_some_and(|(_, v)| contains(v, value))
         }),
-        (Json::Array(items), Json::Array(wanted)) => wanted
+        (Json::Array(items), Json::Array(candidate)) => candidate
             .iter()
             .all(|value| items.iter().any(|item| contains(item, value))),
         (Json::Array(items), other) => items.iter().any(|item| contains(item, other)),
@@ -542,17 +550,17 @@ fn contains(whole: &Json, part: &Json) -> bool {
 }
 
 /// A document as MySQL keeps it.
-fn normal(json: Json) -> Json {
+fn normalize(json: Json) -> Json {
     match json {
         Json::Number(text) if text.parse::<i64>().is_err() => match text.parse::<u64>() {
             Ok(_) => Json::Number(text),
             Err(_) => Json::Number(double_text(text.parse().unwrap_or(0.0))),
         },
-        Json::Array(items) => Json::Array(items.into_iter().map(normal).collect()),
-        Json::Object(members) => sorted(Json::Object(
+        Json::Array(items) => Json::Array(items.into_iter().map(normalize).collect()),
+        Json::Object(members) => sort_members(Json::Object(
             members
                 .into_iter()
-                .map(|(key, value)| (key, normal(value)))
+                .map(|(key, value)| (key, normalize(value)))
                 .collect(),
         )),
         other => other,
@@ -560,7 +568,7 @@ fn normal(json: Json) -> Json {
 }
 
 /// Members in the order of MySQL: shorter names first; the last of equal names stays.
-fn sorted(json: Json) -> Json {
+fn sort_members(json: Json) -> Json {
     let Json::Object(mut members) = json else {
         return json;
     };
@@ -631,14 +639,14 @@ fn quote(text: &str, out: &mut String) {
 }
 
 /// The legs of `$.a."b c"[0][#-1]`; `None` if it is no path.
-fn path(text: &str) -> Option<Vec<Leg>> {
+fn path(text: &str) -> Option<Vec<PathLeg>> {
     let mut rest = text.trim().strip_prefix('$')?;
     let mut legs = Vec::new();
     while !rest.is_empty() {
         if let Some(after) = rest.strip_prefix('.') {
             if let Some(quoted) = after.strip_prefix('"') {
                 let end = quoted.find('"')?;
-                legs.push(Leg::Member(quoted[..end].to_owned()));
+                legs.push(PathLeg::Member(quoted[..end].to_owned()));
                 rest = &quoted[end + 1..];
                 continue;
             }
@@ -646,7 +654,7 @@ fn path(text: &str) -> Option<Vec<Leg>> {
             if end == 0 {
                 return None;
             }
-            legs.push(Leg::Member(after[..end].to_owned()));
+            legs.push(PathLeg::Member(after[..end].to_owned()));
             rest = &after[end..];
             continue;
         }
@@ -654,9 +662,9 @@ fn path(text: &str) -> Option<Vec<Leg>> {
         let end = inside.find(']')?;
         let index = inside[..end].trim();
         legs.push(match index.strip_prefix('#') {
-            Some("") => Leg::FromEnd(0),
-            Some(back) => Leg::FromEnd(back.strip_prefix('-')?.parse().ok()?),
-            None => Leg::Element(index.parse().ok()?),
+            Some("") => PathLeg::FromEnd(0),
+            Some(back) => PathLeg::FromEnd(back.strip_prefix('-')?.parse().ok()?),
+            None => PathLeg::Element(index.parse().ok()?),
         });
         rest = &inside[end + 1..];
     }
@@ -670,26 +678,26 @@ pub(crate) fn is_valid(text: &str) -> bool {
 }
 
 fn parse(text: &str) -> Option<Json> {
-    let mut reader = Reader {
+    let mut reader = JsonParser {
         bytes: text.as_bytes(),
         at: 0,
     };
     let value = reader.value()?;
-    reader.blanks();
+    reader.skip_whitespace();
     (reader.at == reader.bytes.len()).then_some(value)
 }
 
 /// The document in the form in which MySQL stores it.
-pub(crate) fn stored(text: &str) -> Option<Value> {
-    let documents = Documents {
+pub(crate) fn normalize_text(text: &str) -> Option<Value> {
+    let documents = JsonContext {
         name: "",
         dialect: Dialect::MySql,
     };
-    parse(text).map(|json| documents.shown(&normal(json)))
+    parse(text).map(|json| documents.serialize(&normalize(json)))
 }
 
 /// A document that is a number or text, as that; for comparisons.
-pub(crate) fn comparable(value: &Value) -> Value {
+pub(crate) fn to_comparable(value: &Value) -> Value {
     let Value::Text(text) = value else {
         return value.clone();
     };
@@ -704,7 +712,7 @@ pub(crate) fn comparable(value: &Value) -> Value {
 }
 
 /// Whether the function's first argument is the mask that [`call`] describes.
-pub(crate) fn takes_values(function: Function) -> bool {
+pub(crate) fn takes_type_mask(function: Function) -> bool {
     matches!(
         function,
         Function::JsonObject
@@ -715,24 +723,24 @@ pub(crate) fn takes_values(function: Function) -> bool {
     )
 }
 
-struct Reader<'a> {
+struct JsonParser<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl Reader<'_> {
+impl JsonParser<'_> {
     fn peek(&self) -> Option<u8> {
         self.bytes.get(self.at).copied()
     }
 
-    fn blanks(&mut self) {
+    fn skip_whitespace(&mut self) {
         while matches!(self.peek(), Some(b' ' | b'\t' | b'\n' | b'\r')) {
             self.at += 1;
         }
     }
 
     fn eat(&mut self, byte: u8) -> Option<()> {
-        self.blanks();
+        self.skip_whitespace();
         (self.peek() == Some(byte)).then(|| self.at += 1)
     }
 
@@ -745,7 +753,7 @@ impl Reader<'_> {
     }
 
     fn value(&mut self) -> Option<Json> {
-        self.blanks();
+        self.skip_whitespace();
         match self.peek()? {
             b'n' => self.word("null", Json::Null),
             b't' => self.word("true", Json::Bool(true)),
@@ -762,7 +770,7 @@ impl Reader<'_> {
             b'{' => {
                 let mut members = Vec::new();
                 self.items(b'{', b'}', |reader| {
-                    reader.blanks();
+                    reader.skip_whitespace();
                     let key = reader.string()?;
                     reader.eat(b':')?;
                     members.push((key, reader.value()?));
@@ -876,21 +884,21 @@ mod tests {
             (Dialect::MariaDb, "{\"b\": 1, \"a\": [1, 2.50, 1e3]}"),
         ] {
             let args = [text.clone(), Value::text("$")];
-            let shown = call(Function::JsonExtract, "json_extract", &args, dialect);
-            assert_eq!(shown, Ok(Value::text(expected)));
+            let output = call(Function::JsonExtract, "json_extract", &args, dialect);
+            assert_eq!(output, Ok(Value::text(expected)));
         }
-        let shown = call(Function::Json, "json", &[text], Dialect::Sqlite);
-        assert_eq!(shown, Ok(Value::text("{\"b\":1,\"a\":[1,2.50,1e3]}")));
+        let output = call(Function::Json, "json", &[text], Dialect::Sqlite);
+        assert_eq!(output, Ok(Value::text("{\"b\":1,\"a\":[1,2.50,1e3]}")));
     }
 
     #[test]
-    fn a_path_has_names_and_positions() {
+    fn path_parses_keys_and_indexes() {
         let legs = path("$.a.\"b c\"[2][#-1]");
         let expected = vec![
-            Leg::Member("a".to_owned()),
-            Leg::Member("b c".to_owned()),
-            Leg::Element(2),
-            Leg::FromEnd(1),
+            PathLeg::Member("a".to_owned()),
+            PathLeg::Member("b c".to_owned()),
+            PathLeg::Element(2),
+            PathLeg::FromEnd(1),
         ];
         assert_eq!(legs, Some(expected));
         assert_eq!(path("a"), None);

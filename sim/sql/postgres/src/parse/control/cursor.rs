@@ -12,9 +12,9 @@ use crate::parse::tokens::Tokens;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Direction {
     /// So many rows further on; backwards if negative. `i64::MAX` and `i64::MIN` are all.
-    By(i64),
+    Count(i64),
     /// `ABSOLUTE`: the row of this number, from the end if negative; 0 is before the first.
-    To(i64),
+    Absolute(i64),
     /// `RELATIVE`: one row, so far away.
     Relative(i64),
 }
@@ -54,25 +54,25 @@ pub(super) fn declare(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
 }
 
 /// `FETCH`, `MOVE`.
-pub(super) fn fetch(tokens: &mut Tokens<'_>, moves: bool) -> Result<Control, DbError> {
+pub(super) fn fetch(tokens: &mut Tokens<'_>, is_move: bool) -> Result<Control, DbError> {
     tokens.advance();
     let word = tokens.peek_word().unwrap_or_default();
     let direction = match word.as_str() {
         "NEXT" | "PRIOR" | "FIRST" | "LAST" | "ALL" => {
             tokens.advance();
             match word.as_str() {
-                "NEXT" => Direction::By(1),
-                "PRIOR" => Direction::By(-1),
-                "FIRST" => Direction::To(1),
-                "LAST" => Direction::To(-1),
-                _ => Direction::By(i64::MAX),
+                "NEXT" => Direction::Count(1),
+                "PRIOR" => Direction::Count(-1),
+                "FIRST" => Direction::Absolute(1),
+                "LAST" => Direction::Absolute(-1),
+                _ => Direction::Count(i64::MAX),
             }
         }
         "ABSOLUTE" | "RELATIVE" => {
             tokens.advance();
             let count = number(tokens)?.ok_or_else(|| tokens.syntax_error())?;
             match word.as_str() {
-                "ABSOLUTE" => Direction::To(count),
+                "ABSOLUTE" => Direction::Absolute(count),
                 _ => Direction::Relative(count),
             }
         }
@@ -85,13 +85,13 @@ pub(super) fn fetch(tokens: &mut Tokens<'_>, moves: bool) -> Result<Control, DbE
                 Some(number(tokens)?.unwrap_or(1))
             };
             match (word.as_str(), count) {
-                ("FORWARD", None) => Direction::By(i64::MAX),
-                ("FORWARD", Some(count)) => Direction::By(count),
-                (_, None) => Direction::By(i64::MIN),
-                (_, Some(count)) => Direction::By(-count),
+                ("FORWARD", None) => Direction::Count(i64::MAX),
+                ("FORWARD", Some(count)) => Direction::Count(count),
+                (_, None) => Direction::Count(i64::MIN),
+                (_, Some(count)) => Direction::Count(-count),
             }
         }
-        _ => Direction::By(number(tokens)?.unwrap_or(1)),
+        _ => Direction::Count(number(tokens)?.unwrap_or(1)),
     };
     if !tokens.eat_word("FROM") {
         tokens.eat_word("IN");
@@ -99,7 +99,7 @@ pub(super) fn fetch(tokens: &mut Tokens<'_>, moves: bool) -> Result<Control, DbE
     Ok(Control::Fetch {
         name: tokens.name()?.into(),
         direction,
-        moves,
+        is_move,
     })
 }
 

@@ -17,7 +17,7 @@ pub(crate) use storage::boolean_parameter;
 
 /// The transaction characteristics that a statement names; `None` is not mentioned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Modes {
+pub struct TransactionModes {
     /// `ISOLATION LEVEL`.
     pub isolation: Option<Isolation>,
     /// `READ ONLY` (true), `READ WRITE`.
@@ -148,7 +148,7 @@ pub enum Control {
     /// `BEGIN` (tag `BEGIN`) or `START TRANSACTION` (tag `START TRANSACTION`).
     Begin {
         /// What it asks for.
-        modes: Modes,
+        modes: TransactionModes,
         /// Written as `START TRANSACTION`.
         start: bool,
     },
@@ -169,9 +169,9 @@ pub enum Control {
     /// `ROLLBACK TO [SAVEPOINT]`.
     RollbackTo(Arc<str>),
     /// `SET TRANSACTION`.
-    SetTransaction(Modes),
+    SetTransaction(TransactionModes),
     /// `SET SESSION CHARACTERISTICS AS TRANSACTION`.
-    SetCharacteristics(Modes),
+    SetCharacteristics(TransactionModes),
     /// `SET [SESSION | LOCAL] name = value`.
     Set {
         /// `LOCAL`.
@@ -247,7 +247,7 @@ pub enum Control {
         /// Which rows.
         direction: Direction,
         /// `MOVE`: without giving them.
-        moves: bool,
+        is_move: bool,
     },
     /// `CLOSE name`; `None` is `ALL`.
     Close(Option<Arc<str>>),
@@ -297,7 +297,7 @@ pub enum Control {
     /// `GRANT`, `REVOKE` of privileges on tables.
     Grant {
         /// `GRANT`.
-        grants: bool,
+        is_grant: bool,
         /// Which privileges.
         privileges: Vec<Privilege>,
         /// On which tables.

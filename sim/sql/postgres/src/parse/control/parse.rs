@@ -6,8 +6,8 @@ use rowlock_model::{DbError, Isolation};
 use sqlparser::tokenizer::Token;
 
 use super::{
-    Constraints, Control, Modes, RelationName, Setting, TableLockMode, cursor, role, sequence,
-    storage,
+    Constraints, Control, RelationName, Setting, TableLockMode, TransactionModes, cursor, role,
+    sequence, storage,
 };
 use crate::parse::tokens::Tokens;
 
@@ -37,7 +37,7 @@ pub(in crate::parse) fn parse(
                 start: true,
             }
         }
-        "COMMIT" | "END" | "ROLLBACK" | "ABORT" => end(tokens, word)?,
+        "COMMIT" | "END" | "ROLLBACK" | "ABORT" => commit_or_rollback(tokens, word)?,
         "SAVEPOINT" => {
             tokens.advance();
             Control::Savepoint(tokens.name()?.into())
@@ -70,12 +70,12 @@ pub(in crate::parse) fn parse(
         }
         "DISCARD" => {
             tokens.advance();
-            let what = tokens.peek_word().unwrap_or_default();
-            match what.as_str() {
+            let target = tokens.peek_word().unwrap_or_default();
+            match target.as_str() {
                 "ALL" | "PLANS" | "SEQUENCES" | "TEMP" | "TEMPORARY" => tokens.advance(),
                 _ => return Err(tokens.syntax_error()),
             }
-            Control::Discard(what.into())
+            Control::Discard(target.into())
         }
         "DECLARE" => cursor::declare(tokens)?,
         "FETCH" => cursor::fetch(tokens, false)?,
@@ -138,8 +138,8 @@ fn skip_work(tokens: &mut Tokens<'_>) {
 }
 
 /// `ISOLATION LEVEL ..`, `READ ONLY`, `DEFERRABLE`, in any order, commas optional. A later one wins.
-fn modes(tokens: &mut Tokens<'_>) -> Result<Modes, DbError> {
-    let mut modes = Modes::default();
+fn modes(tokens: &mut Tokens<'_>) -> Result<TransactionModes, DbError> {
+    let mut modes = TransactionModes::default();
     let mut first = true;
     loop {
         let comma = !first && tokens.eat(&Token::Comma);
@@ -176,7 +176,7 @@ fn isolation(tokens: &mut Tokens<'_>) -> Result<Isolation, DbError> {
     })
 }
 
-fn end(tokens: &mut Tokens<'_>, word: &str) -> Result<Control, DbError> {
+fn commit_or_rollback(tokens: &mut Tokens<'_>, word: &str) -> Result<Control, DbError> {
     tokens.advance();
     let commit = matches!(word, "COMMIT" | "END");
     if matches!(word, "COMMIT" | "ROLLBACK") && tokens.eat_word("PREPARED") {
@@ -286,7 +286,7 @@ fn set(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     })
 }
 
-fn set_transaction(tokens: &mut Tokens<'_>) -> Result<Modes, DbError> {
+fn set_transaction(tokens: &mut Tokens<'_>) -> Result<TransactionModes, DbError> {
     if tokens.peek_word().as_deref() == Some("SNAPSHOT") {
         return Err(DbError::unsupported(
             "SET TRANSACTION SNAPSHOT",
@@ -294,7 +294,7 @@ fn set_transaction(tokens: &mut Tokens<'_>) -> Result<Modes, DbError> {
         ));
     }
     let modes = modes(tokens)?;
-    if modes == Modes::default() {
+    if modes == TransactionModes::default() {
         return Err(tokens.syntax_error());
     }
     Ok(modes)

@@ -8,8 +8,8 @@ use sqlparser::tokenizer::Token;
 use super::{Control, Privilege, Setting};
 use crate::parse::tokens::Tokens;
 
-fn unsupported<T>(tokens: &Tokens<'_>, what: &str) -> Result<T, DbError> {
-    Err(DbError::unsupported(what, Some(tokens.position())))
+fn unsupported<T>(tokens: &Tokens<'_>, feature: &str) -> Result<T, DbError> {
+    Err(DbError::unsupported(feature, Some(tokens.position())))
 }
 
 /// Reads what follows `CREATE ROLE`, `CREATE USER`.
@@ -64,8 +64,8 @@ pub(super) fn set(tokens: &mut Tokens<'_>, local: bool) -> Result<Control, DbErr
 ///
 /// # Errors
 /// 42601, or `unsupported`.
-pub(super) fn grant(tokens: &mut Tokens<'_>, grants: bool) -> Result<Control, DbError> {
-    if !grants && tokens.eat_word("GRANT") {
+pub(super) fn grant(tokens: &mut Tokens<'_>, is_grant: bool) -> Result<Control, DbError> {
+    if !is_grant && tokens.eat_word("GRANT") {
         return unsupported(tokens, "grant options");
     }
     let privileges = privileges(tokens)?;
@@ -98,7 +98,7 @@ pub(super) fn grant(tokens: &mut Tokens<'_>, grants: bool) -> Result<Control, Db
     while tokens.eat(&Token::Comma) {
         tables.push(super::parse::relation(tokens)?);
     }
-    tokens.expect_word(if grants { "TO" } else { "FROM" })?;
+    tokens.expect_word(if is_grant { "TO" } else { "FROM" })?;
     tokens.eat_word("GROUP");
     let roles = names(tokens)?;
     if tokens.peek_word().as_deref() == Some("WITH") {
@@ -108,11 +108,11 @@ pub(super) fn grant(tokens: &mut Tokens<'_>, grants: bool) -> Result<Control, Db
         return unsupported(tokens, "GRANTED BY");
     }
     let cascades = tokens.eat_word("CASCADE") || tokens.eat_word("RESTRICT");
-    if cascades && grants {
+    if cascades && is_grant {
         return Err(tokens.syntax_error());
     }
     Ok(Control::Grant {
-        grants,
+        is_grant,
         privileges,
         tables,
         roles,

@@ -28,12 +28,12 @@ pub(super) fn alter(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
 }
 
 fn change(tokens: &mut Tokens<'_>) -> Result<SequenceChange, DbError> {
-    let refused = |tokens: &Tokens<'_>, what: &str| {
+    let unsupported = |tokens: &Tokens<'_>, what: &str| {
         DbError::unsupported(format!("ALTER SEQUENCE .. {what}"), Some(tokens.position()))
     };
     let word = tokens.peek_word().unwrap_or_default();
     if matches!(word.as_str(), "OWNED" | "OWNER" | "RENAME" | "SET") {
-        return Err(refused(tokens, &word));
+        return Err(unsupported(tokens, &word));
     }
     if tokens.eat_word("AS") {
         let at = tokens.position();

@@ -28,20 +28,20 @@ pub(crate) fn boolean_parameter(name: &str, value: &str) -> Result<bool, DbError
 pub(super) fn alter_index(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     let if_exists = tokens.eat_words(&["IF", "EXISTS"]);
     let name = super::parse::relation(tokens)?;
-    let refused = |tokens: &Tokens<'_>| {
+    let unsupported = |tokens: &Tokens<'_>| {
         DbError::unsupported("this form of ALTER INDEX", Some(tokens.position()))
     };
     let sets = tokens.eat_word("SET");
     if !sets && !tokens.eat_word("RESET") {
-        return Err(refused(tokens));
+        return Err(unsupported(tokens));
     }
     if tokens.peek() != Some(&Token::LParen) {
-        return Err(refused(tokens));
+        return Err(unsupported(tokens));
     }
     tokens.advance();
     let parameter = tokens.name()?;
     if parameter != "fastupdate" {
-        return Err(refused(tokens));
+        return Err(unsupported(tokens));
     }
     let mut on = true;
     if sets && tokens.eat(&Token::Eq) {
@@ -56,7 +56,7 @@ pub(super) fn alter_index(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
         on = boolean_parameter(&parameter, &text)?;
     }
     if tokens.peek() == Some(&Token::Comma) {
-        return Err(refused(tokens));
+        return Err(unsupported(tokens));
     }
     tokens.expect(&Token::RParen)?;
     Ok(Control::SetFastUpdate {

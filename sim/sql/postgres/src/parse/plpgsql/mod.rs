@@ -22,7 +22,7 @@ pub struct Block {
     /// `DECLARE`.
     pub declarations: Vec<Declaration>,
     /// The statements.
-    pub body: Vec<Step>,
+    pub body: Vec<Stmt>,
     /// `EXCEPTION WHEN`; empty if there is none.
     pub handlers: Vec<Handler>,
 }
@@ -65,7 +65,7 @@ pub struct Handler {
     /// What it catches.
     pub conditions: Vec<Condition>,
     /// What it does.
-    pub body: Vec<Step>,
+    pub body: Vec<Stmt>,
 }
 
 /// What a handler catches.
@@ -97,7 +97,7 @@ pub struct Into {
 
 /// Where the rows of a loop or of `RETURN QUERY` come from.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Rows {
+pub enum RowSource {
     /// A query.
     Query(Fragment),
     /// `EXECUTE .. USING`.
@@ -110,7 +110,7 @@ pub struct Raise {
     /// `DEBUG`, `LOG`, `INFO`, `NOTICE`, `WARNING` or `EXCEPTION`.
     pub level: &'static str,
     /// The format, and the condition if it was named instead.
-    pub what: Raised,
+    pub kind: RaiseKind,
     /// The values of the format's `%`.
     pub values: Vec<Fragment>,
     /// `USING`.
@@ -119,9 +119,9 @@ pub struct Raise {
 
 /// What `RAISE` raises.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Raised {
+pub enum RaiseKind {
     /// The error that the handler around it has caught.
-    Again,
+    Reraise,
     /// A format.
     Message(Arc<str>),
     /// A condition, by its SQLSTATE, and the name that was written.
@@ -164,7 +164,7 @@ pub enum Diagnostic {
 
 /// One statement.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Step {
+pub enum Stmt {
     /// `target := expression`.
     Assign(Target, Fragment),
     /// `PERFORM`.
@@ -183,9 +183,9 @@ pub enum Step {
     /// `IF` and `CASE`; a simple `CASE` compares its operand in every condition.
     If {
         /// Conditions and what they lead to.
-        branches: Vec<(Fragment, Vec<Step>)>,
+        branches: Vec<(Fragment, Vec<Stmt>)>,
         /// `ELSE`. Nothing of it in a `CASE` is 20000.
-        otherwise: Option<Vec<Step>>,
+        otherwise: Option<Vec<Stmt>>,
         /// Written as `CASE`.
         case: bool,
     },
@@ -196,10 +196,10 @@ pub enum Step {
         /// `WHILE`.
         condition: Option<Fragment>,
         /// The statements.
-        body: Vec<Step>,
+        body: Vec<Stmt>,
     },
     /// `FOR i IN [REVERSE] a..b [BY c]`.
-    Count {
+    ForRange {
         /// The label.
         label: Option<Arc<str>>,
         /// The variable, new for the loop.
@@ -213,7 +213,7 @@ pub enum Step {
         /// The step.
         by: Option<Fragment>,
         /// The statements.
-        body: Vec<Step>,
+        body: Vec<Stmt>,
     },
     /// `FOR target IN query`.
     ForRows {
@@ -222,9 +222,9 @@ pub enum Step {
         /// Where each row goes.
         targets: Vec<Target>,
         /// The rows.
-        rows: Rows,
+        rows: RowSource,
         /// The statements.
-        body: Vec<Step>,
+        body: Vec<Stmt>,
     },
     /// `FOREACH target IN ARRAY expression`.
     ForEach {
@@ -235,12 +235,12 @@ pub enum Step {
         /// The array.
         array: Fragment,
         /// The statements.
-        body: Vec<Step>,
+        body: Vec<Stmt>,
     },
     /// `EXIT` (or `CONTINUE`) `[label] [WHEN ..]`.
-    Leave {
+    Exit {
         /// `CONTINUE`.
-        again: bool,
+        is_continue: bool,
         /// Which loop or block.
         label: Option<Arc<str>>,
         /// `WHEN`.
@@ -251,21 +251,21 @@ pub enum Step {
     /// `RETURN NEXT [expression]`.
     ReturnNext(Option<Fragment>),
     /// `RETURN QUERY`.
-    ReturnQuery(Rows),
+    ReturnQuery(RowSource),
     /// `RAISE`.
     Raise(Box<Raise>),
     /// `ASSERT condition [, message]`.
     Assert(Fragment, Option<Fragment>),
     /// `GET [STACKED] DIAGNOSTICS`.
-    Diagnose(Vec<(Target, Diagnostic)>),
+    GetDiagnostics(Vec<(Target, Diagnostic)>),
     /// A block.
     Block(Box<Block>),
     /// `NULL`.
-    Nothing,
+    Null,
 }
 
 /// The SQLSTATE of a condition's name (manual, appendix A), of those that code catches or raises.
-pub fn state_of(name: &str) -> Option<&'static str> {
+pub fn condition_sqlstate(name: &str) -> Option<&'static str> {
     CONDITIONS
         .iter()
         .find(|(known, _)| *known == name)

@@ -9,7 +9,7 @@ use sqlparser::tokenizer::Token;
 
 use super::{
     Block, Condition, Declaration, DeclaredAs, Diagnostic, Fragment, Handler, Into, Raise,
-    RaiseOption, Raised, Rows, Step, Target, state_of,
+    RaiseKind, RaiseOption, RowSource, Stmt, Target, condition_sqlstate,
 };
 use crate::parse::tokens::{self, Tokens, is_keyword};
 use crate::plan::qualified;
@@ -19,8 +19,8 @@ use crate::plan::qualified;
 /// # Errors
 /// 42601 at its place in `text`, or `unsupported`.
 pub fn parse(text: &str) -> Result<Block, DbError> {
-    let all = tokens::read(text, Dialect::Postgres)?;
-    let mut reader = Reader {
+    let all = tokens::tokenize(text, Dialect::Postgres)?;
+    let mut reader = BodyParser {
         tokens: Tokens::new(text, &all, None),
         cursors: Vec::new(),
     };
@@ -31,26 +31,26 @@ pub fn parse(text: &str) -> Result<Block, DbError> {
     Ok(block)
 }
 
-struct Reader<'t> {
+struct BodyParser<'t> {
     tokens: Tokens<'t>,
     /// The cursors that were declared, with their queries.
     cursors: Vec<(Arc<str>, Fragment)>,
 }
 
 /// Where a piece of SQL ends: at one of these words, or tokens, outside of parentheses.
-struct Until<'u> {
+struct Terminators<'u> {
     words: &'u [&'u str],
     tokens: &'u [Token],
 }
 
-const STATEMENT_END: Until<'static> = Until {
+const STATEMENT_END: Terminators<'static> = Terminators {
     words: &[],
     tokens: &[Token::SemiColon],
 };
 
-impl Reader<'_> {
-    fn unsupported<T>(&self, what: &str) -> Result<T, DbError> {
-        Err(DbError::unsupported(what, Some(self.tokens.position())))
+impl BodyParser<'_> {
+    fn unsupported<T>(&self, feature: &str) -> Result<T, DbError> {
+        Err(DbError::unsupported(feature, Some(self.tokens.position())))
     }
 
     /// `<<label>>`.
@@ -75,7 +75,7 @@ impl Reader<'_> {
             }
         }
         self.tokens.expect_word("BEGIN")?;
-        let body = self.steps(&["EXCEPTION", "END"])?;
+        let body = self.statements(&["EXCEPTION", "END"])?;
         let mut handlers = Vec::new();
         if self.tokens.eat_word("EXCEPTION") {
             while self.tokens.eat_word("WHEN") {
@@ -178,7 +178,7 @@ impl Reader<'_> {
             return Ok(DeclaredAs::Record);
         }
         let at = self.tokens.position();
-        let text = self.text_until(&Until {
+        let text = self.text_until(&Terminators {
             words: &["NOT", "DEFAULT", "COLLATE"],
             tokens: &[Token::SemiColon, Token::Assignment, Token::Eq],
         })?;
@@ -186,7 +186,7 @@ impl Reader<'_> {
             return self.unsupported("COLLATE");
         }
         if let Some((name, kind)) = text.split_once('%') {
-            let parts = name.trim().split('.').map(|part| fold(part.trim()));
+            let parts = name.trim().split('.').map(|part| fold_case(part.trim()));
             let parts: Vec<Arc<str>> = parts.collect();
             return match (kind.trim().to_ascii_lowercase().as_str(), &parts[..]) {
                 ("rowtype", [_] | [_, _]) => Ok(DeclaredAs::RowOf(name.trim().into())),
@@ -194,7 +194,7 @@ impl Reader<'_> {
                     Ok(DeclaredAs::ColumnOf(Arc::clone(table), Arc::clone(column)))
                 }
                 ("type", [schema, table, column]) => {
-                    let table = qualified::full(schema, table);
+                    let table = qualified::full_name(schema, table);
                     Ok(DeclaredAs::ColumnOf(table.into(), Arc::clone(column)))
                 }
                 ("type", [variable]) => Ok(DeclaredAs::SameAs(Arc::clone(variable))),
@@ -227,12 +227,12 @@ impl Reader<'_> {
             }
         }
         self.tokens.expect_word("THEN")?;
-        let body = self.steps(&["WHEN", "END"])?;
+        let body = self.statements(&["WHEN", "END"])?;
         Ok(Handler { conditions, body })
     }
 
     /// Statements up to one of the words, which stays.
-    fn steps(&mut self, until: &[&str]) -> Result<Vec<Step>, DbError> {
+    fn statements(&mut self, until: &[&str]) -> Result<Vec<Stmt>, DbError> {
         let mut steps = Vec::new();
         loop {
             let word = self.tokens.peek_word();
@@ -242,11 +242,11 @@ impl Reader<'_> {
             if self.tokens.is_end() {
                 return Err(self.tokens.syntax_error());
             }
-            steps.push(self.step()?);
+            steps.push(self.statement()?);
         }
     }
 
-    fn step(&mut self) -> Result<Step, DbError> {
+    fn statement(&mut self) -> Result<Stmt, DbError> {
         let label = self.label()?;
         let word = self.tokens.peek_word().unwrap_or_default();
         if self.begins_assignment() {
@@ -256,23 +256,23 @@ impl Reader<'_> {
             "DECLARE" | "BEGIN" => {
                 let block = self.block(label)?;
                 self.tokens.expect(&Token::SemiColon)?;
-                return Ok(Step::Block(Box::new(block)));
+                return Ok(Stmt::Block(Box::new(block)));
             }
-            "LOOP" | "WHILE" | "FOR" | "FOREACH" => return self.any_loop(label, &word),
+            "LOOP" | "WHILE" | "FOR" | "FOREACH" => return self.loop_statement(label, &word),
             _ => {}
         }
         if label.is_some() {
             return Err(self.tokens.syntax_error());
         }
         match word.as_str() {
-            "IF" => self.branches(),
+            "IF" => self.if_statement(),
             "CASE" => self.case(),
-            "EXIT" | "CONTINUE" => self.leave(&word),
-            "RETURN" => self.returned(),
+            "EXIT" | "CONTINUE" => self.exit_statement(&word),
+            "RETURN" => self.return_statement(),
             "RAISE" => self.raise(),
             "ASSERT" => {
                 self.tokens.advance();
-                let condition = self.expression(&Until {
+                let condition = self.expression(&Terminators {
                     words: &[],
                     tokens: &[Token::SemiColon, Token::Comma],
                 })?;
@@ -282,13 +282,13 @@ impl Reader<'_> {
                     None
                 };
                 self.tokens.expect(&Token::SemiColon)?;
-                Ok(Step::Assert(condition, message))
+                Ok(Stmt::Assert(condition, message))
             }
             "PERFORM" | "CALL" => {
                 self.tokens.advance();
                 let text = self.text_until(&STATEMENT_END)?;
                 self.tokens.expect(&Token::SemiColon)?;
-                Ok(Step::Perform(format!("SELECT {text}").into()))
+                Ok(Stmt::Perform(format!("SELECT {text}").into()))
             }
             "EXECUTE" => {
                 self.tokens.advance();
@@ -300,7 +300,7 @@ impl Reader<'_> {
             "NULL" => {
                 self.tokens.advance();
                 self.tokens.expect(&Token::SemiColon)?;
-                Ok(Step::Nothing)
+                Ok(Stmt::Null)
             }
             "OPEN" | "FETCH" | "MOVE" | "CLOSE" => self.unsupported("cursors in plpgsql"),
             "COMMIT" | "ROLLBACK" => self.unsupported("COMMIT and ROLLBACK in plpgsql"),
@@ -311,7 +311,7 @@ impl Reader<'_> {
 
     /// Whether a name, perhaps with a field, and `:=` or `=` come next.
     fn begins_assignment(&self) -> bool {
-        let mut tokens = self.tokens.ahead();
+        let mut tokens = self.tokens.remaining();
         let named = matches!(tokens.next(), Some(Token::Word(_) | Token::Placeholder(_)));
         if !named {
             return false;
@@ -324,7 +324,7 @@ impl Reader<'_> {
         matches!(token, Some(Token::Assignment | Token::Eq | Token::LBracket))
     }
 
-    fn assignment(&mut self) -> Result<Step, DbError> {
+    fn assignment(&mut self) -> Result<Stmt, DbError> {
         let target = self.target()?;
         if self.tokens.peek() == Some(&Token::LBracket) {
             return self.unsupported("assignment to an element of an array");
@@ -332,7 +332,7 @@ impl Reader<'_> {
         self.tokens.advance();
         let value = self.expression(&STATEMENT_END)?;
         self.tokens.expect(&Token::SemiColon)?;
-        Ok(Step::Assign(target, value))
+        Ok(Stmt::Assign(target, value))
     }
 
     fn variable_name(&mut self) -> Result<Arc<str>, DbError> {
@@ -363,14 +363,14 @@ impl Reader<'_> {
         Ok(targets)
     }
 
-    fn any_loop(&mut self, label: Option<Arc<str>>, word: &str) -> Result<Step, DbError> {
+    fn loop_statement(&mut self, label: Option<Arc<str>>, word: &str) -> Result<Stmt, DbError> {
         self.tokens.advance();
-        let until_loop = Until {
+        let until_loop = Terminators {
             words: &["LOOP"],
             tokens: &[],
         };
         match word {
-            "LOOP" => Ok(Step::Loop {
+            "LOOP" => Ok(Stmt::Loop {
                 condition: None,
                 body: self.loop_body(label.as_deref())?,
                 label,
@@ -378,7 +378,7 @@ impl Reader<'_> {
             "WHILE" => {
                 let condition = self.expression(&until_loop)?;
                 self.tokens.expect_word("LOOP")?;
-                Ok(Step::Loop {
+                Ok(Stmt::Loop {
                     condition: Some(condition),
                     body: self.loop_body(label.as_deref())?,
                     label,
@@ -393,7 +393,7 @@ impl Reader<'_> {
                 self.tokens.expect_word("ARRAY")?;
                 let array = self.expression(&until_loop)?;
                 self.tokens.expect_word("LOOP")?;
-                Ok(Step::ForEach {
+                Ok(Stmt::ForEach {
                     target,
                     array,
                     body: self.loop_body(label.as_deref())?,
@@ -404,8 +404,8 @@ impl Reader<'_> {
         }
     }
 
-    fn loop_body(&mut self, label: Option<&str>) -> Result<Vec<Step>, DbError> {
-        let body = self.steps(&["END"])?;
+    fn loop_body(&mut self, label: Option<&str>) -> Result<Vec<Stmt>, DbError> {
+        let body = self.statements(&["END"])?;
         self.tokens.expect_word("END")?;
         self.tokens.expect_word("LOOP")?;
         if self.tokens.peek() != Some(&Token::SemiColon) {
@@ -421,7 +421,7 @@ impl Reader<'_> {
         targets: Vec<Target>,
         query: Fragment,
         label: Option<Arc<str>>,
-    ) -> Result<Step, DbError> {
+    ) -> Result<Stmt, DbError> {
         let [Target::Variable(name)] = &targets[..] else {
             return Err(self.tokens.syntax_error());
         };
@@ -432,13 +432,13 @@ impl Reader<'_> {
             ty: DeclaredAs::Record,
             default: None,
         };
-        let each = Step::ForRows {
+        let each = Stmt::ForRows {
             targets,
-            rows: Rows::Query(query),
+            rows: RowSource::Query(query),
             body: self.loop_body(label.as_deref())?,
             label,
         };
-        Ok(Step::Block(Box::new(Block {
+        Ok(Stmt::Block(Box::new(Block {
             label: None,
             declarations: vec![declaration],
             body: vec![each],
@@ -446,12 +446,12 @@ impl Reader<'_> {
         })))
     }
 
-    fn for_loop(&mut self, label: Option<Arc<str>>) -> Result<Step, DbError> {
+    fn for_loop(&mut self, label: Option<Arc<str>>) -> Result<Stmt, DbError> {
         let targets = self.targets()?;
         self.tokens.expect_word("IN")?;
         if self.tokens.peek_word().as_deref() == Some("EXECUTE") {
             self.tokens.advance();
-            let Step::Execute {
+            let Stmt::Execute {
                 command,
                 into: None,
                 using,
@@ -460,15 +460,15 @@ impl Reader<'_> {
                 return Err(self.tokens.syntax_error());
             };
             self.tokens.expect_word("LOOP")?;
-            return Ok(Step::ForRows {
+            return Ok(Stmt::ForRows {
                 targets,
-                rows: Rows::Execute(command, using),
+                rows: RowSource::Execute(command, using),
                 body: self.loop_body(label.as_deref())?,
                 label,
             });
         }
         let reverse = self.tokens.eat_word("REVERSE");
-        let text = self.text_until(&Until {
+        let text = self.text_until(&Terminators {
             words: &["LOOP"],
             tokens: &[],
         })?;
@@ -482,9 +482,9 @@ impl Reader<'_> {
             if reverse {
                 return Err(self.tokens.syntax_error());
             }
-            return Ok(Step::ForRows {
+            return Ok(Stmt::ForRows {
                 targets,
-                rows: Rows::Query(text),
+                rows: RowSource::Query(text),
                 body: self.loop_body(label.as_deref())?,
                 label,
             });
@@ -500,7 +500,7 @@ impl Reader<'_> {
             None => (rest, None),
         };
         let select = |text: &str| -> Fragment { format!("SELECT {}", text.trim()).into() };
-        Ok(Step::Count {
+        Ok(Stmt::ForRange {
             variable: Arc::clone(variable),
             reverse,
             from: select(from),
@@ -511,41 +511,44 @@ impl Reader<'_> {
         })
     }
 
-    fn branches(&mut self) -> Result<Step, DbError> {
+    fn if_statement(&mut self) -> Result<Stmt, DbError> {
         let mut branches = Vec::new();
         let mut otherwise = None;
         self.tokens.advance();
         loop {
-            let condition = self.expression(&Until {
+            let condition = self.expression(&Terminators {
                 words: &["THEN"],
                 tokens: &[Token::SemiColon],
             })?;
             self.tokens.expect_word("THEN")?;
-            branches.push((condition, self.steps(&["ELSIF", "ELSEIF", "ELSE", "END"])?));
+            branches.push((
+                condition,
+                self.statements(&["ELSIF", "ELSEIF", "ELSE", "END"])?,
+            ));
             if self.tokens.eat_word("ELSIF") || self.tokens.eat_word("ELSEIF") {
                 continue;
             }
             if self.tokens.eat_word("ELSE") {
-                otherwise = Some(self.steps(&["END"])?);
+                otherwise = Some(self.statements(&["END"])?);
             }
             break;
         }
         self.tokens.expect_word("END")?;
         self.tokens.expect_word("IF")?;
         self.tokens.expect(&Token::SemiColon)?;
-        Ok(Step::If {
+        Ok(Stmt::If {
             branches,
             otherwise,
             case: false,
         })
     }
 
-    fn case(&mut self) -> Result<Step, DbError> {
+    fn case(&mut self) -> Result<Stmt, DbError> {
         self.tokens.advance();
         let operand = if self.tokens.peek_word().as_deref() == Some("WHEN") {
             None
         } else {
-            Some(self.text_until(&Until {
+            Some(self.text_until(&Terminators {
                 words: &["WHEN"],
                 tokens: &[Token::SemiColon],
             })?)
@@ -553,7 +556,7 @@ impl Reader<'_> {
         let mut branches = Vec::new();
         let mut otherwise = None;
         while self.tokens.eat_word("WHEN") {
-            let text = self.text_until(&Until {
+            let text = self.text_until(&Terminators {
                 words: &["THEN"],
                 tokens: &[Token::SemiColon],
             })?;
@@ -562,22 +565,22 @@ impl Reader<'_> {
                 Some(operand) => format!("SELECT ({operand}) IN ({text})").into(),
                 None => format!("SELECT {text}").into(),
             };
-            branches.push((condition, self.steps(&["WHEN", "ELSE", "END"])?));
+            branches.push((condition, self.statements(&["WHEN", "ELSE", "END"])?));
         }
         if self.tokens.eat_word("ELSE") {
-            otherwise = Some(self.steps(&["END"])?);
+            otherwise = Some(self.statements(&["END"])?);
         }
         self.tokens.expect_word("END")?;
         self.tokens.expect_word("CASE")?;
         self.tokens.expect(&Token::SemiColon)?;
-        Ok(Step::If {
+        Ok(Stmt::If {
             branches,
             otherwise,
             case: true,
         })
     }
 
-    fn leave(&mut self, word: &str) -> Result<Step, DbError> {
+    fn exit_statement(&mut self, word: &str) -> Result<Stmt, DbError> {
         self.tokens.advance();
         let label = match self.tokens.peek() {
             Some(Token::Word(_)) if self.tokens.peek_word().as_deref() != Some("WHEN") => {
@@ -591,37 +594,37 @@ impl Reader<'_> {
             None
         };
         self.tokens.expect(&Token::SemiColon)?;
-        Ok(Step::Leave {
-            again: word == "CONTINUE",
+        Ok(Stmt::Exit {
+            is_continue: word == "CONTINUE",
             label,
             when,
         })
     }
 
-    fn returned(&mut self) -> Result<Step, DbError> {
+    fn return_statement(&mut self) -> Result<Stmt, DbError> {
         self.tokens.advance();
         if self.tokens.eat_word("NEXT") {
             let value = self.optional_expression()?;
-            return Ok(Step::ReturnNext(value));
+            return Ok(Stmt::ReturnNext(value));
         }
         if self.tokens.eat_word("QUERY") {
             let rows = if self.tokens.eat_word("EXECUTE") {
                 match self.execute()? {
-                    Step::Execute {
+                    Stmt::Execute {
                         command,
                         into: None,
                         using,
-                    } => Rows::Execute(command, using),
+                    } => RowSource::Execute(command, using),
                     _ => return Err(self.tokens.syntax_error()),
                 }
             } else {
-                Rows::Query(self.text_until(&STATEMENT_END)?)
+                RowSource::Query(self.text_until(&STATEMENT_END)?)
             };
             self.tokens.expect(&Token::SemiColon)?;
-            return Ok(Step::ReturnQuery(rows));
+            return Ok(Stmt::ReturnQuery(rows));
         }
         let value = self.optional_expression()?;
-        Ok(Step::Return(value))
+        Ok(Stmt::Return(value))
     }
 
     fn optional_expression(&mut self) -> Result<Option<Fragment>, DbError> {
@@ -635,8 +638,8 @@ impl Reader<'_> {
     }
 
     /// After `EXECUTE`: the command, `INTO` and `USING` in either order.
-    fn execute(&mut self) -> Result<Step, DbError> {
-        let until = Until {
+    fn execute(&mut self) -> Result<Stmt, DbError> {
+        let until = Terminators {
             words: &["INTO", "USING", "LOOP"],
             tokens: &[Token::SemiColon],
         };
@@ -653,7 +656,7 @@ impl Reader<'_> {
             } else if using.is_empty() && self.tokens.eat_word("USING") {
                 using = self.expressions(&["INTO", "LOOP"])?;
             } else {
-                return Ok(Step::Execute {
+                return Ok(Stmt::Execute {
                     command,
                     into,
                     using,
@@ -666,7 +669,7 @@ impl Reader<'_> {
     fn expressions(&mut self, words: &[&str]) -> Result<Vec<Fragment>, DbError> {
         let mut list = Vec::new();
         loop {
-            list.push(self.expression(&Until {
+            list.push(self.expression(&Terminators {
                 words,
                 tokens: &[Token::SemiColon, Token::Comma],
             })?);
@@ -676,7 +679,7 @@ impl Reader<'_> {
         }
     }
 
-    fn raise(&mut self) -> Result<Step, DbError> {
+    fn raise(&mut self) -> Result<Stmt, DbError> {
         self.tokens.advance();
         let level = match self.tokens.peek_word().as_deref() {
             Some("DEBUG") => "DEBUG",
@@ -692,31 +695,31 @@ impl Reader<'_> {
         }
         let mut raise = Raise {
             level: if level.is_empty() { "EXCEPTION" } else { level },
-            what: Raised::Options,
+            kind: RaiseKind::Options,
             values: Vec::new(),
             options: Vec::new(),
         };
         let at = self.tokens.position();
         match self.tokens.peek() {
-            Some(Token::SemiColon) if level.is_empty() => raise.what = Raised::Again,
+            Some(Token::SemiColon) if level.is_empty() => raise.kind = RaiseKind::Reraise,
             Some(Token::SingleQuotedString(_) | Token::EscapedStringLiteral(_)) => {
                 let format = self.tokens.string()?;
                 while self.tokens.eat(&Token::Comma) {
-                    raise.values.push(self.expression(&Until {
+                    raise.values.push(self.expression(&Terminators {
                         words: &["USING"],
                         tokens: &[Token::SemiColon, Token::Comma],
                     })?);
                 }
                 check_format(&format, raise.values.len(), at)?;
-                raise.what = Raised::Message(format.into());
+                raise.kind = RaiseKind::Message(format.into());
             }
             Some(Token::Word(_)) if self.tokens.peek_word().as_deref() != Some("USING") => {
                 let name = self.tokens.name()?;
-                raise.what = if name == "sqlstate" {
+                raise.kind = if name == "sqlstate" {
                     let state: Arc<str> = self.tokens.string()?.into();
-                    Raised::Condition(Arc::clone(&state), state)
+                    RaiseKind::Condition(Arc::clone(&state), state)
                 } else {
-                    Raised::Condition(condition(&name, at)?, name.into())
+                    RaiseKind::Condition(condition(&name, at)?, name.into())
                 };
             }
             _ => {}
@@ -730,7 +733,7 @@ impl Reader<'_> {
             }
         }
         self.tokens.expect(&Token::SemiColon)?;
-        Ok(Step::Raise(Box::new(raise)))
+        Ok(Stmt::Raise(Box::new(raise)))
     }
 
     fn raise_option(&mut self) -> Result<(RaiseOption, Fragment), DbError> {
@@ -747,14 +750,14 @@ impl Reader<'_> {
         if !self.tokens.eat(&Token::Eq) {
             self.tokens.expect(&Token::Assignment)?;
         }
-        let value = self.expression(&Until {
+        let value = self.expression(&Terminators {
             words: &[],
             tokens: &[Token::SemiColon, Token::Comma],
         })?;
         Ok((option, value))
     }
 
-    fn diagnostics(&mut self) -> Result<Step, DbError> {
+    fn diagnostics(&mut self) -> Result<Stmt, DbError> {
         self.tokens.advance();
         let _ = self.tokens.eat_word("STACKED") || self.tokens.eat_word("CURRENT");
         self.tokens.expect_word("DIAGNOSTICS")?;
@@ -783,11 +786,11 @@ impl Reader<'_> {
             }
         }
         self.tokens.expect(&Token::SemiColon)?;
-        Ok(Step::Diagnose(items))
+        Ok(Stmt::GetDiagnostics(items))
     }
 
     /// An SQL statement, its `INTO` taken out.
-    fn sql(&mut self) -> Result<Step, DbError> {
+    fn sql(&mut self) -> Result<Stmt, DbError> {
         let start = self.tokens.position();
         let mut depth = 0usize;
         let mut cut: Option<(usize, usize)> = None;
@@ -832,16 +835,16 @@ impl Reader<'_> {
             )
             .into(),
         };
-        Ok(Step::Sql(text, into))
+        Ok(Stmt::Sql(text, into))
     }
 
-    fn expression(&mut self, until: &Until<'_>) -> Result<Fragment, DbError> {
+    fn expression(&mut self, until: &Terminators<'_>) -> Result<Fragment, DbError> {
         let text = self.text_until(until)?;
         Ok(format!("SELECT {text}").into())
     }
 
     /// The text up to an end outside of parentheses, which stays; 42601 if there is none.
-    fn text_until(&mut self, until: &Until<'_>) -> Result<Arc<str>, DbError> {
+    fn text_until(&mut self, until: &Terminators<'_>) -> Result<Arc<str>, DbError> {
         let start = self.tokens.position();
         let mut depth = 0usize;
         let mut any = false;
@@ -873,7 +876,7 @@ impl Reader<'_> {
 }
 
 /// A name as the server folds it.
-fn fold(name: &str) -> Arc<str> {
+fn fold_case(name: &str) -> Arc<str> {
     match name.strip_prefix('"').and_then(|n| n.strip_suffix('"')) {
         Some(quoted) => quoted.replace("\"\"", "\"").into(),
         None => name.to_ascii_lowercase().into(),
@@ -881,7 +884,7 @@ fn fold(name: &str) -> Arc<str> {
 }
 
 fn condition(name: &str, at: usize) -> Result<Arc<str>, DbError> {
-    match state_of(name) {
+    match condition_sqlstate(name) {
         Some(state) => Ok(state.into()),
         // The server knows more names than are listed here.
         None => Err(DbError::unsupported(
@@ -893,8 +896,8 @@ fn condition(name: &str, at: usize) -> Result<Arc<str>, DbError> {
 
 /// 42601 unless the format has as many `%` as there are values.
 fn check_format(format: &str, values: usize, at: usize) -> Result<(), DbError> {
-    let wanted = format.replace("%%", "").matches('%').count();
-    let message = match wanted.cmp(&values) {
+    let placeholders = format.replace("%%", "").matches('%').count();
+    let message = match placeholders.cmp(&values) {
         std::cmp::Ordering::Equal => return Ok(()),
         std::cmp::Ordering::Less => "too many parameters specified for RAISE",
         std::cmp::Ordering::Greater => "too few parameters specified for RAISE",

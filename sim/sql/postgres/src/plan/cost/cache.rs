@@ -3,38 +3,38 @@
 
 use std::sync::OnceLock;
 
-use super::{Chosen, Wanted, Ways};
+use super::{AccessPaths, BestPath, ScanRequirements};
 use crate::plan::catalog::Table;
 
 /// The first choices among the ways to a table. They follow from the ways, so they are no part of what
 /// a plan is.
 #[derive(Debug, Default)]
-pub(super) struct Known([OnceLock<Choice>; 4]);
+pub(super) struct PathCache([OnceLock<CacheEntry>; 4]);
 
 /// A choice with what it follows from.
 #[derive(Debug)]
-struct Choice {
+struct CacheEntry {
     pages: usize,
     /// Each index through which a way leads, by its position, with its pages.
     index_pages: Vec<(usize, usize)>,
-    wanted: Wanted,
+    requirements: ScanRequirements,
     order: usize,
-    chosen: Chosen,
+    path: BestPath,
 }
 
-impl Clone for Known {
-    fn clone(&self) -> Known {
-        Known::default()
+impl Clone for PathCache {
+    fn clone(&self) -> PathCache {
+        PathCache::default()
     }
 }
 
-impl PartialEq for Known {
-    fn eq(&self, _: &Known) -> bool {
+impl PartialEq for PathCache {
+    fn eq(&self, _: &PathCache) -> bool {
         true
     }
 }
 
-impl Ways {
+impl AccessPaths {
     /// The way that costs least for a table that has so many pages, whose indexes (by their position)
     /// have `index_pages`; in an order of so many keys if that is wanted.
     #[inline]
@@ -43,46 +43,46 @@ impl Ways {
         table: &Table,
         pages: usize,
         index_pages: impl Fn(usize) -> usize,
-        wanted: &Wanted,
+        requirements: &ScanRequirements,
         order: usize,
-    ) -> Chosen {
-        for known in self.known.0.iter().map_while(OnceLock::get) {
-            let is_as_large = |(index, pages): &(usize, usize)| index_pages(*index) == *pages;
-            if known.pages == pages
-                && known.order == order
-                && known.wanted == *wanted
-                && known.index_pages.iter().all(is_as_large)
+    ) -> BestPath {
+        for entry in self.cache.0.iter().map_while(OnceLock::get) {
+            let is_same_size = |(index, pages): &(usize, usize)| index_pages(*index) == *pages;
+            if entry.pages == pages
+                && entry.order == order
+                && entry.requirements == *requirements
+                && entry.index_pages.iter().all(is_same_size)
             {
-                return known.chosen;
+                return entry.path;
             }
         }
-        self.choose_anew(table, pages, &index_pages, wanted, order)
+        self.choose_uncached(table, pages, &index_pages, requirements, order)
     }
 
     #[cold]
-    fn choose_anew(
+    fn choose_uncached(
         &self,
         table: &Table,
         pages: usize,
         index_pages: &dyn Fn(usize) -> usize,
-        wanted: &Wanted,
+        requirements: &ScanRequirements,
         order: usize,
-    ) -> Chosen {
+    ) -> BestPath {
         let sizes = self.sizes(table, pages, index_pages);
-        let chosen = self.reckon(&sizes, wanted, order).chosen;
-        if let Some(free) = self.known.0.iter().find(|place| place.get().is_none()) {
-            let ways = self.list.iter();
-            let mut index_pages: Vec<_> = ways
-                .map(|way| (way.index, index_pages(way.index)))
+        let chosen = self.estimate(&sizes, requirements, order).path;
+        if let Some(free) = self.cache.0.iter().find(|slot| slot.get().is_none()) {
+            let paths = self.index_paths.iter();
+            let mut index_pages: Vec<_> = paths
+                .map(|index_path| (index_path.index, index_pages(index_path.index)))
                 .collect();
             index_pages.dedup();
             // If somebody else was quicker, nothing is lost.
-            let _ = free.set(Choice {
+            let _ = free.set(CacheEntry {
                 pages,
                 index_pages,
-                wanted: *wanted,
+                requirements: *requirements,
                 order,
-                chosen,
+                path: chosen,
             });
         }
         chosen

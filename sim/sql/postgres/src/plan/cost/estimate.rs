@@ -1,7 +1,7 @@
 //! What a way costs, and which of several the planner keeps.
 
 use super::selectivity::DISTINCT;
-use super::{Sizes, Spread, Wanted, Way, Ways, clamp};
+use super::{AccessPaths, IndexPath, NDistinct, ScanRequirements, Sizes, clamp_rows};
 
 const SEQ_PAGE: f64 = 1.0;
 const RANDOM_PAGE: f64 = 4.0;
@@ -13,45 +13,45 @@ const COMPARISON: f64 = 2.0 * CPU_OPERATOR;
 /// A page of an index that is passed on the way down, in operators.
 const DESCENT: f64 = 50.0;
 /// Costs that differ by less count as equal.
-const FUZZ: f64 = 1.01;
+const FUZZ_FACTOR: f64 = 1.01;
 
 /// How rows are reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pathway {
+pub enum ScanKind {
     /// The table, from end to end.
     Sequential,
     /// A way through an index (by its number in [`Ways::list`]), in the order of the index.
-    Walk {
+    Index {
         /// Which.
-        way: usize,
+        path: usize,
         /// From its end.
         backward: bool,
     },
     /// A bitmap of what an index finds: in physical order.
     Bitmap {
         /// Which.
-        way: usize,
+        path: usize,
     },
 }
 
 /// A way with its costs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Path {
-    pub(super) pathway: Pathway,
+    pub(super) scan_kind: ScanKind,
     pub(super) startup: f64,
     pub(super) total: f64,
     rows: f64,
     /// How many keys of the order it gives.
-    pub(super) sorted: usize,
+    pub(super) sorted_keys: usize,
     /// How many of those need no sort.
-    pub(super) given: usize,
+    pub(super) presorted_keys: usize,
 }
 
 /// What the search in an index costs.
 pub(super) struct IndexCosts {
     startup: f64,
     total: f64,
-    share: f64,
+    selectivity: f64,
 }
 
 /// Pages of a table fetched for so many rows in no order (Mackert and Lohman).
@@ -65,100 +65,102 @@ fn pages_fetched(rows: f64, pages: f64) -> f64 {
 }
 
 /// What the search in an index costs.
-pub(super) fn index_costs(way: &Way, sizes: &Sizes, at: usize) -> IndexCosts {
+pub(super) fn index_costs(index_path: &IndexPath, sizes: &Sizes, at: usize) -> IndexCosts {
     let pages = sizes.index_pages[at];
-    let tuples = match way.partial {
+    let tuples = match index_path.partial_density {
         // The first page of an index has no entries.
         Some(entries) => (entries as f64 * (pages - 1.0)).min(sizes.rows),
         None => sizes.rows,
     };
-    let share = way.found.of(sizes.rows);
-    let walked = match (way.whole, way.ordered) {
+    let selectivity = index_path.index_selectivity.for_rows(sizes.rows);
+    let index_tuples = match (index_path.is_unique_lookup, index_path.is_btree) {
         (true, _) => 1.0,
-        (_, true) => (way.walked.of(sizes.rows) * sizes.rows / way.places).round_ties_even(),
-        (_, false) => share * sizes.rows / way.searches,
+        (_, true) => (index_path.scan_selectivity.for_rows(sizes.rows) * sizes.rows
+            / index_path.distinct_searches)
+            .round_ties_even(),
+        (_, false) => selectivity * sizes.rows / index_path.searches,
     };
-    let walked = match walked <= 0.0 {
-        true => (share * sizes.rows / way.searches).round_ties_even(),
-        false => walked,
+    let index_tuples = match index_tuples <= 0.0 {
+        true => (selectivity * sizes.rows / index_path.searches).round_ties_even(),
+        false => index_tuples,
     };
-    let walked = walked.min(tuples).max(1.0);
+    let index_tuples = index_tuples.min(tuples).max(1.0);
     let leaves = match pages > 1.0 && tuples > 1.0 {
-        true => (walked * pages / tuples).ceil(),
+        true => (index_tuples * pages / tuples).ceil(),
         false => 1.0,
     };
-    let read = match way.searches > 1.0 {
-        true => pages_fetched(leaves * way.searches, pages),
+    let read = match index_path.searches > 1.0 {
+        true => pages_fetched(leaves * index_path.searches, pages),
         false => leaves,
     };
-    let operands = way.operands * CPU_OPERATOR;
+    let operands = index_path.operand_calls * CPU_OPERATOR;
     let mut startup = operands;
-    let per_entry = CPU_INDEX_TUPLE + CPU_OPERATOR * way.keys.len() as f64;
-    let mut total = read * RANDOM_PAGE + operands + walked * way.searches * per_entry;
-    if way.ordered {
+    let per_entry = CPU_INDEX_TUPLE + CPU_OPERATOR * index_path.keys.len() as f64;
+    let mut total = read * RANDOM_PAGE + operands + index_tuples * index_path.searches * per_entry;
+    if index_path.is_btree {
         if tuples > 1.0 {
             let descent = tuples.log2().ceil() * CPU_OPERATOR;
             startup += descent;
-            total += way.searches * descent;
+            total += index_path.searches * descent;
         }
         let height = if pages > 2.0 { 1.0 } else { 0.0 };
         let descent = (height + 1.0) * DESCENT * CPU_OPERATOR;
         startup += descent;
-        total += way.searches * descent;
+        total += index_path.searches * descent;
     }
     IndexCosts {
         startup,
         total,
-        share,
+        selectivity,
     }
 }
 
 impl Path {
     /// From end to end.
-    pub(super) fn sequential(ways: &Ways, sizes: &Sizes, rows: f64) -> Path {
-        let per_row = CPU_TUPLE + CPU_OPERATOR * ways.calls;
+    pub(super) fn sequential(paths: &AccessPaths, sizes: &Sizes, rows: f64) -> Path {
+        let per_row = CPU_TUPLE + CPU_OPERATOR * paths.operator_calls;
         Path {
-            pathway: Pathway::Sequential,
+            scan_kind: ScanKind::Sequential,
             startup: 0.0,
             total: sizes.pages * SEQ_PAGE + per_row * sizes.rows,
             rows,
-            sorted: 0,
-            given: 0,
+            sorted_keys: 0,
+            presorted_keys: 0,
         }
     }
 
     /// Through an index in its order.
-    pub(super) fn walk(
-        way: &Way,
-        pathway: Pathway,
+    pub(super) fn index_scan(
+        index_path: &IndexPath,
+        scan_kind: ScanKind,
         index: &IndexCosts,
         sizes: &Sizes,
         rows: f64,
         sorted: usize,
     ) -> Path {
-        let fetched = clamp(index.share * sizes.rows);
+        let fetched = clamp_rows(index.selectivity * sizes.rows);
         // Without statistics the order of the index says nothing about the order of the rows.
         let read = pages_fetched(fetched, sizes.pages) * RANDOM_PAGE;
-        let per_row = CPU_TUPLE + CPU_OPERATOR * way.rest;
+        let per_row = CPU_TUPLE + CPU_OPERATOR * index_path.filter_calls;
         Path {
-            pathway,
+            scan_kind,
             startup: index.startup,
             total: index.total + read + per_row * fetched,
             rows,
-            sorted,
-            given: sorted,
+            sorted_keys: sorted,
+            presorted_keys: sorted,
         }
     }
 
     /// Through a bitmap.
     pub(super) fn bitmap(
-        ways: &Ways,
+        paths: &AccessPaths,
         at: usize,
         index: &IndexCosts,
         sizes: &Sizes,
         rows: f64,
     ) -> Path {
-        let fetched = clamp(index.share * sizes.rows);
+        let fetched = clamp_rows(index.selectivity * sizes.rows);
         let pages = sizes.pages.max(1.0);
         let read = pages_fetched(fetched, pages);
         let per_page = match read >= 2.0 {
@@ -167,40 +169,48 @@ impl Path {
         };
         // A search that gives a bitmap costs a little for each row of the table that passes.
         let startup = index.total + 0.1 * CPU_OPERATOR * rows;
-        let per_row = CPU_TUPLE + CPU_OPERATOR * ways.calls;
+        let per_row = CPU_TUPLE + CPU_OPERATOR * paths.operator_calls;
         Path {
-            pathway: Pathway::Bitmap { way: at },
+            scan_kind: ScanKind::Bitmap { path: at },
             startup,
             total: startup + read * per_page + per_row * fetched,
             rows,
-            sorted: 0,
-            given: 0,
+            sorted_keys: 0,
+            presorted_keys: 0,
         }
     }
 
     /// Which of two bitmaps the planner takes.
-    pub(super) fn cheaper_bitmap(&self, other: &Path) -> bool {
+    pub(super) fn is_cheaper_bitmap(&self, other: &Path) -> bool {
         self.total < other.total
     }
 
     /// With a sort of everything by the keys wanted.
-    fn sort(self, keys: usize, wanted: &Wanted) -> Path {
-        let (startup, run) = sort_costs(self.rows, wanted);
+    fn sort(self, keys: usize, request: &ScanRequirements) -> Path {
+        let (startup, run) = sort_costs(self.rows, request);
         Path {
             startup: self.total + startup,
             total: self.total + startup + run,
-            sorted: keys,
-            given: 0,
+            sorted_keys: keys,
+            presorted_keys: 0,
             ..self
         }
     }
 
     /// With a sort of each group that is equal in the keys that are there.
-    fn sort_groups(self, ways: &Ways, sizes: &Sizes, keys: usize, wanted: &Wanted) -> Path {
+    fn incremental_sort(
+        self,
+        paths: &AccessPaths,
+        sizes: &Sizes,
+        keys: usize,
+        request: &ScanRequirements,
+    ) -> Path {
         let rows = self.rows.max(2.0);
-        let groups = ways.groups(self.sorted, sizes, self.rows).min(rows);
+        let groups = paths
+            .estimate_groups(self.sorted_keys, sizes, self.rows)
+            .min(rows);
         let run = self.total - self.startup;
-        let (first, rest) = sort_costs(rows / groups, wanted);
+        let (first, rest) = sort_costs(rows / groups, request);
         let startup = first + self.startup + run / groups;
         let more = groups - 1.0;
         let mut after = rest + (rest + first) * more + run / groups * more;
@@ -208,24 +218,24 @@ impl Path {
         Path {
             startup,
             total: startup + after,
-            sorted: keys,
+            sorted_keys: keys,
             ..self
         }
     }
 
     /// With row locks, offset and limit above.
-    fn limit(mut self, wanted: &Wanted) -> Path {
-        if wanted.locks {
+    fn limit(mut self, request: &ScanRequirements) -> Path {
+        if request.locks_rows {
             self.total += CPU_TUPLE * self.rows;
         }
         let rows = self.rows;
         let run = self.total - self.startup;
-        if wanted.offset > 0.0 {
-            let skipped = wanted.offset.min(rows);
+        if request.offset > 0.0 {
+            let skipped = request.offset.min(rows);
             self.startup += run * skipped / rows;
             self.rows = (self.rows - skipped).max(1.0);
         }
-        if let Some(limit) = wanted.limit {
+        if let Some(limit) = request.limit {
             let count = limit.max(1.0).min(self.rows);
             self.total = self.startup + run * count / rows;
             self.rows = count;
@@ -235,10 +245,10 @@ impl Path {
 }
 
 /// What sorting so many rows costs: before the first one comes, and then.
-fn sort_costs(rows: f64, wanted: &Wanted) -> (f64, f64) {
+fn sort_costs(rows: f64, request: &ScanRequirements) -> (f64, f64) {
     let rows = rows.max(2.0);
-    let kept = match wanted.limit {
-        Some(limit) if limit + wanted.offset < rows => limit.max(1.0) + wanted.offset,
+    let kept = match request.limit {
+        Some(limit) if limit + request.offset < rows => limit.max(1.0) + request.offset,
         _ => rows,
     };
     let compared = match rows > 2.0 * kept {
@@ -248,17 +258,17 @@ fn sort_costs(rows: f64, wanted: &Wanted) -> (f64, f64) {
     (COMPARISON * rows * compared.log2(), CPU_OPERATOR * rows)
 }
 
-impl Ways {
+impl AccessPaths {
     /// How many groups the first keys of the order make among so many rows.
-    fn groups(&self, keys: usize, sizes: &Sizes, rows: f64) -> f64 {
+    fn estimate_groups(&self, keys: usize, sizes: &Sizes, rows: f64) -> f64 {
         let mut product = 1.0;
         let mut most: f64 = 1.0;
         let mut counted = 0;
-        for spread in &self.keys[..keys] {
-            let values = match spread {
-                Spread::Unique => sizes.rows,
-                Spread::Bool => 2.0,
-                Spread::Unknown => DISTINCT.min(sizes.rows),
+        for n_distinct in &self.sort_keys[..keys] {
+            let values = match n_distinct {
+                NDistinct::Unique => sizes.rows,
+                NDistinct::Bool => 2.0,
+                NDistinct::Unknown => DISTINCT.min(sizes.rows),
             };
             product *= values;
             most = most.max(values);
@@ -273,53 +283,53 @@ impl Ways {
             let missed = (sizes.rows - rows) / sizes.rows;
             values *= 1.0 - missed.powf(sizes.rows / values);
         }
-        clamp(values).min(rows.max(1.0)).max(1.0)
+        clamp_rows(values).min(rows.max(1.0)).max(1.0)
     }
 }
 
 /// The paths that the planner keeps.
-pub(super) struct Choices {
+pub(super) struct PathList {
     list: Vec<Path>,
     /// What it costs until the first row counts too.
-    startup: bool,
+    consider_startup: bool,
 }
 
 #[derive(PartialEq, Eq)]
-enum Costs {
+enum CostComparison {
     Equal,
     Better,
     Worse,
     Different,
 }
 
-impl Choices {
-    pub(super) fn new(startup: bool) -> Choices {
-        Choices {
+impl PathList {
+    pub(super) fn new(startup: bool) -> PathList {
+        PathList {
             list: Vec::with_capacity(4),
-            startup,
+            consider_startup: startup,
         }
     }
 
-    fn compare(&self, a: &Path, b: &Path, fuzz: f64) -> Costs {
+    fn compare(&self, a: &Path, b: &Path, fuzz: f64) -> CostComparison {
         if a.total > b.total * fuzz {
-            return match self.startup && b.startup > a.startup * fuzz {
-                true => Costs::Different,
-                false => Costs::Worse,
+            return match self.consider_startup && b.startup > a.startup * fuzz {
+                true => CostComparison::Different,
+                false => CostComparison::Worse,
             };
         }
         if b.total > a.total * fuzz {
-            return match self.startup && a.startup > b.startup * fuzz {
-                true => Costs::Different,
-                false => Costs::Better,
+            return match self.consider_startup && a.startup > b.startup * fuzz {
+                true => CostComparison::Different,
+                false => CostComparison::Better,
             };
         }
         if a.startup > b.startup * fuzz {
-            return Costs::Worse;
+            return CostComparison::Worse;
         }
         if b.startup > a.startup * fuzz {
-            return Costs::Better;
+            return CostComparison::Better;
         }
-        Costs::Equal
+        CostComparison::Equal
     }
 
     /// Takes a path in, unless there is one that is as good in every way, and drops those that it beats.
@@ -329,19 +339,19 @@ impl Choices {
         let mut at = 0;
         while at < self.list.len() {
             let old = self.list[at];
-            let costs = self.compare(&new, &old, FUZZ);
+            let costs = self.compare(&new, &old, FUZZ_FACTOR);
             let mut remove = false;
-            let order = new.sorted.cmp(&old.sorted);
+            let order = new.sorted_keys.cmp(&old.sorted_keys);
             match costs {
-                Costs::Different => {}
-                Costs::Equal if order.is_gt() => remove = true,
-                Costs::Equal if order.is_lt() => accepted = false,
-                Costs::Equal => match self.compare(&new, &old, 1.000_000_000_1) {
-                    Costs::Better => remove = true,
+                CostComparison::Different => {}
+                CostComparison::Equal if order.is_gt() => remove = true,
+                CostComparison::Equal if order.is_lt() => accepted = false,
+                CostComparison::Equal => match self.compare(&new, &old, 1.000_000_000_1) {
+                    CostComparison::Better => remove = true,
                     _ => accepted = false,
                 },
-                Costs::Better => remove = order.is_ge(),
-                Costs::Worse => accepted = order.is_gt(),
+                CostComparison::Better => remove = order.is_ge(),
+                CostComparison::Worse => accepted = order.is_gt(),
             }
             if remove {
                 self.list.remove(at);
@@ -365,7 +375,7 @@ impl Choices {
                 .total
                 .total_cmp(&path.total)
                 .then(best.startup.total_cmp(&path.startup));
-            if order.is_gt() || (order.is_eq() && path.sorted > best.sorted) {
+            if order.is_gt() || (order.is_eq() && path.sorted_keys > best.sorted_keys) {
                 best = *path;
             }
         }
@@ -373,35 +383,35 @@ impl Choices {
     }
 
     /// The paths in the order wanted: as they are, or sorted.
-    pub(super) fn sorted(
+    pub(super) fn with_sort(
         self,
-        ways: &Ways,
+        paths: &AccessPaths,
         sizes: &Sizes,
         keys: usize,
-        wanted: &Wanted,
-    ) -> Choices {
-        let mut sorted = Choices::new(self.startup);
-        let cheapest = self.cheapest_total().pathway;
+        request: &ScanRequirements,
+    ) -> PathList {
+        let mut sorted = PathList::new(self.consider_startup);
+        let cheapest = self.cheapest_total().scan_kind;
         for path in self.list {
-            if path.sorted == keys {
+            if path.sorted_keys == keys {
                 sorted.add(path);
                 continue;
             }
-            if path.pathway == cheapest {
-                sorted.add(path.sort(keys, wanted));
+            if path.scan_kind == cheapest {
+                sorted.add(path.sort(keys, request));
             }
-            if path.sorted > 0 {
-                sorted.add(path.sort_groups(ways, sizes, keys, wanted));
+            if path.sorted_keys > 0 {
+                sorted.add(path.incremental_sort(paths, sizes, keys, request));
             }
         }
         sorted
     }
 
     /// The paths with row locks and limit above.
-    pub(super) fn limited(self, wanted: &Wanted) -> Choices {
-        let mut last = Choices::new(self.startup);
+    pub(super) fn with_limit(self, request: &ScanRequirements) -> PathList {
+        let mut last = PathList::new(self.consider_startup);
         for path in self.list {
-            last.add(path.limit(wanted));
+            last.add(path.limit(request));
         }
         last
     }

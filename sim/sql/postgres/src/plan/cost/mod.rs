@@ -13,34 +13,34 @@ mod paths;
 mod selectivity;
 mod size;
 
-pub use self::estimate::Pathway;
-pub use self::paths::{OrderKey, ways};
-pub use self::size::{estimated_rows, rows_a_page};
+pub use self::estimate::ScanKind;
+pub use self::paths::{OrderKey, build_access_paths};
+pub use self::size::{estimated_rows, rows_per_page};
 
-use self::cache::Known;
-use self::estimate::{Choices, Path};
-use self::selectivity::Chance;
+use self::cache::PathCache;
+use self::estimate::{Path, PathList};
+use self::selectivity::Selectivity;
 use crate::plan::query::KeyCondition;
 
 /// The ways to the rows of one table.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Ways {
+pub struct AccessPaths {
     /// The share of rows that pass all conditions.
-    share: Chance,
+    selectivity: Selectivity,
     /// Operators that all conditions call for a row.
-    calls: f64,
+    operator_calls: f64,
     /// The order wanted, without what is the same in all rows: what is known of the values of each key.
-    keys: Vec<Spread>,
+    sort_keys: Vec<NDistinct>,
     /// Where each of those keys is in `ORDER BY`.
-    places: Vec<usize>,
+    sort_key_positions: Vec<usize>,
     /// Those through indexes, in the order in which the planner tries them.
-    pub list: Vec<Way>,
-    known: Known,
+    pub index_paths: Vec<IndexPath>,
+    cache: PathCache,
 }
 
 /// How many different values a sort key is taken to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Spread {
+enum NDistinct {
     /// As many as rows.
     Unique,
     /// Two.
@@ -51,33 +51,33 @@ enum Spread {
 
 /// A way through an index.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Way {
+pub struct IndexPath {
     /// The index, by its position in the table.
     pub index: usize,
     /// Conditions on its keys, in the order of the keys.
     pub keys: Vec<KeyCondition>,
     /// The share of rows between the ends of the search in the index.
-    walked: Chance,
+    scan_selectivity: Selectivity,
     /// The share of rows that pass all conditions on keys, and are in the index.
-    found: Chance,
+    index_selectivity: Selectivity,
     /// Each key is compared with one value, and the index is unique.
-    whole: bool,
+    is_unique_lookup: bool,
     /// How many searches there are: a list of values needs one for each.
     searches: f64,
     /// As far as they begin in different places.
-    places: f64,
+    distinct_searches: f64,
     /// Operators to compute what keys are compared with.
-    operands: f64,
+    operand_calls: f64,
     /// Operators of the conditions that the index does not answer.
-    rest: f64,
+    filter_calls: f64,
     /// Entries of a page of a partial index.
-    partial: Option<usize>,
+    partial_density: Option<usize>,
     /// A B-tree.
-    ordered: bool,
+    is_btree: bool,
     /// How many keys of the order are given by the index, and by the index backwards.
-    sorted: (usize, usize),
+    sorted_keys: (usize, usize),
     /// There is a reason to try it without any condition on its keys: it is partial.
-    tried: bool,
+    always_considered: bool,
 }
 
 /// How large a table is when a statement is planned.
@@ -93,32 +93,32 @@ pub struct Sizes {
 
 /// What is wanted of the rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Wanted {
+pub struct ScanRequirements {
     /// `LIMIT`.
     pub limit: Option<f64>,
     /// `OFFSET`.
     pub offset: f64,
     /// The share of rows that will be asked for, if it is below 1, or their number; 0: all.
-    pub part: f64,
+    pub tuple_fraction: f64,
     /// The rows are locked one by one.
-    pub locks: bool,
+    pub locks_rows: bool,
 }
 
 /// The way chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Chosen {
+pub struct BestPath {
     /// Which.
-    pub pathway: Pathway,
+    pub scan: ScanKind,
     /// How many keys of `ORDER BY` the rows are sorted by already: all, none, or some, by which they
     /// come in groups that are sorted.
-    pub sorted: usize,
+    pub sorted_keys: usize,
 }
 
 /// The way chosen, and what the planner expects of it.
 #[derive(Clone, Copy, Debug)]
-pub struct Reckoned {
+pub struct CostedPath {
     /// Which.
-    pub chosen: Chosen,
+    pub path: BestPath,
     /// What it costs until the first row comes.
     pub startup: f64,
     /// What it costs to get all the rows wanted.
@@ -127,7 +127,7 @@ pub struct Reckoned {
     pub rows: f64,
 }
 
-impl Ways {
+impl AccessPaths {
     /// The sizes of a table that has so many pages, whose indexes have `index_pages`.
     pub fn sizes(
         &self,
@@ -135,47 +135,54 @@ impl Ways {
         pages: usize,
         index_pages: impl Fn(usize) -> usize,
     ) -> Sizes {
-        let list = self.list.iter();
+        let list = self.index_paths.iter();
         Sizes {
-            pages: size::pages_taken(table, pages) as f64,
-            rows: size::rows_taken(table, pages),
-            index_pages: list.map(|way| index_pages(way.index) as f64).collect(),
+            pages: size::assumed_pages(table, pages) as f64,
+            rows: size::assumed_rows(table, pages),
+            index_pages: list
+                .map(|index_path| index_pages(index_path.index) as f64)
+                .collect(),
         }
     }
 
     /// The way that costs least, with what it costs.
-    pub fn reckon(&self, sizes: &Sizes, wanted: &Wanted, order: usize) -> Reckoned {
-        let fraction = match wanted.limit {
-            Some(limit) => limit.max(1.0) + wanted.offset,
-            None => wanted.part,
+    pub fn estimate(
+        &self,
+        sizes: &Sizes,
+        requirements: &ScanRequirements,
+        order: usize,
+    ) -> CostedPath {
+        let fraction = match requirements.limit {
+            Some(limit) => limit.max(1.0) + requirements.offset,
+            None => requirements.tuple_fraction,
         };
         let keys = match order {
             0 => 0,
-            _ => self.keys.len(),
+            _ => self.sort_keys.len(),
         };
-        let rows = clamp(sizes.rows * self.share.of(sizes.rows));
-        let mut scans = Choices::new(fraction > 0.0);
+        let rows = clamp_rows(sizes.rows * self.selectivity.for_rows(sizes.rows));
+        let mut scans = PathList::new(fraction > 0.0);
         scans.add(Path::sequential(self, sizes, rows));
         let mut best: Option<Path> = None;
-        for (at, way) in self.list.iter().enumerate() {
-            let base = estimate::index_costs(way, sizes, at);
-            let forward = way.sorted.0.min(keys);
-            let backward = way.sorted.1.min(keys);
+        for (at, index_path) in self.index_paths.iter().enumerate() {
+            let base = estimate::index_costs(index_path, sizes, at);
+            let forward = index_path.sorted_keys.0.min(keys);
+            let backward = index_path.sorted_keys.1.min(keys);
             let walk = |backward: bool, sorted: usize| {
-                let pathway = Pathway::Walk { way: at, backward };
-                Path::walk(way, pathway, &base, sizes, rows, sorted)
+                let scan_kind = ScanKind::Index { path: at, backward };
+                Path::index_scan(index_path, scan_kind, &base, sizes, rows, sorted)
             };
-            if !way.keys.is_empty() || forward > 0 || way.tried {
+            if !index_path.keys.is_empty() || forward > 0 || index_path.always_considered {
                 scans.add(walk(false, forward));
             }
             if backward > 0 {
                 scans.add(walk(true, backward));
             }
-            let selects = way.found.of(sizes.rows) < 1.0;
-            let tried = !way.keys.is_empty() || way.tried;
-            if tried && (forward == 0 || selects) {
+            let selects = index_path.index_selectivity.for_rows(sizes.rows) < 1.0;
+            let is_candidate = !index_path.keys.is_empty() || index_path.always_considered;
+            if is_candidate && (forward == 0 || selects) {
                 let bitmap = Path::bitmap(self, at, &base, sizes, rows);
-                if best.is_none_or(|b| bitmap.cheaper_bitmap(&b)) {
+                if best.is_none_or(|b| bitmap.is_cheaper_bitmap(&b)) {
                     best = Some(bitmap);
                 }
             }
@@ -184,18 +191,18 @@ impl Ways {
             scans.add(bitmap);
         }
         if keys > 0 {
-            scans = scans.sorted(self, sizes, keys, wanted);
+            scans = scans.with_sort(self, sizes, keys, requirements);
         }
-        let chosen = scans.limited(wanted).cheapest(fraction);
-        let sorted = match chosen.given {
+        let chosen = scans.with_limit(requirements).cheapest(fraction);
+        let sorted = match chosen.presorted_keys {
             all if all == keys => order,
             0 => 0,
-            some => self.places[some],
+            some => self.sort_key_positions[some],
         };
-        Reckoned {
-            chosen: Chosen {
-                pathway: chosen.pathway,
-                sorted,
+        CostedPath {
+            path: BestPath {
+                scan: chosen.scan_kind,
+                sorted_keys: sorted,
             },
             startup: chosen.startup,
             total: chosen.total,
@@ -205,6 +212,6 @@ impl Ways {
 }
 
 /// A number of rows as the planner rounds it.
-fn clamp(rows: f64) -> f64 {
+fn clamp_rows(rows: f64) -> f64 {
     rows.round_ties_even().max(1.0)
 }

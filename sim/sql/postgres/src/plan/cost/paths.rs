@@ -1,8 +1,8 @@
 //! What a statement says about the ways to the rows of one table.
 
-use super::cache::Known;
-use super::selectivity::{ELEMENTS, Subject, calls};
-use super::{Spread, Way, Ways, size};
+use super::cache::PathCache;
+use super::selectivity::{ELEMENTS, SelectivityEstimator, operator_calls};
+use super::{AccessPaths, IndexPath, NDistinct, size};
 use crate::bind::access::{at_entry, implies, is_usable, key_conditions, match_key};
 use crate::plan::catalog::{Index, IndexMethod, Table};
 use crate::plan::expr::{Compare, Expr};
@@ -25,15 +25,15 @@ pub struct OrderKey {
 /// The ways to the rows of a table that is read alone, at `entry`, under `conditions`. `checked`: the
 /// conditions are checked on each row even if its being in a partial index says so already, because the
 /// row is locked or written. `None`: the costs of something are not modelled.
-pub fn ways(
+pub fn build_access_paths(
     table: &Table,
     entry: usize,
     conditions: &[Conjunct],
     order: &[OrderKey],
     checked: bool,
-) -> Option<Ways> {
+) -> Option<AccessPaths> {
     let entry = entry as u32;
-    if conditions.iter().any(|c| has_subselect(&c.expr)) {
+    if conditions.iter().any(|c| has_subquery(&c.expr)) {
         return None;
     }
     let usable: Vec<bool> = table
@@ -41,7 +41,7 @@ pub fn ways(
         .iter()
         .map(|index| is_usable(index, entry, conditions))
         .collect();
-    let subject = Subject {
+    let subject = SelectivityEstimator {
         table,
         entry,
         usable: &usable,
@@ -49,11 +49,11 @@ pub fn ways(
     let fixed = |e: &Expr| is_fixed(e, conditions);
     let mut keys: Vec<&OrderKey> = Vec::new();
     let mut places = Vec::new();
-    for (place, key) in order.iter().enumerate() {
+    for (order_position, key) in order.iter().enumerate() {
         let repeats = keys.iter().any(|known| known.expr == key.expr);
         if !repeats && !fixed(&key.expr) {
             keys.push(key);
-            places.push(place);
+            places.push(order_position);
         }
     }
     let mut list = Vec::new();
@@ -74,38 +74,41 @@ pub fn ways(
         let listed = |k: &KeyCondition| k.op == KeyOp::Any && k.key > 0;
         let mut plain = keyed.clone();
         plain.retain(|k| !listed(k));
-        list.push(way(
+        list.push(build_index_path(
             &subject, position, conditions, plain, &keys, checked, &fixed,
         ));
         if keyed.iter().any(listed) {
-            list.push(way(
+            list.push(build_index_path(
                 &subject, position, conditions, keyed, &keys, checked, &fixed,
             ));
         }
     }
     let all = conditions.iter().map(|c| &c.expr);
-    Some(Ways {
-        share: subject.chances(all.clone()),
-        calls: all.map(calls).sum(),
-        keys: keys.iter().map(|key| spread(&subject, &key.expr)).collect(),
-        places,
-        list,
-        known: Known::default(),
+    Some(AccessPaths {
+        selectivity: subject.conjunction_selectivity(all.clone()),
+        operator_calls: all.map(operator_calls).sum(),
+        sort_keys: keys
+            .iter()
+            .map(|key| estimate_n_distinct(&subject, &key.expr))
+            .collect(),
+        sort_key_positions: places,
+        index_paths: list,
+        cache: PathCache::default(),
     })
 }
 
-fn way(
-    subject: &Subject<'_>,
+fn build_index_path(
+    subject: &SelectivityEstimator<'_>,
     position: usize,
     conditions: &[Conjunct],
     keys: Vec<KeyCondition>,
     order: &[&OrderKey],
     checked: bool,
     fixed: &dyn Fn(&Expr) -> bool,
-) -> Way {
+) -> IndexPath {
     let index = &subject.table.indexes[position];
     let ordered = index.method == IndexMethod::BTree;
-    let answers = |e: &Expr| {
+    let is_index_qual = |e: &Expr| {
         index.keys.iter().enumerate().any(|(i, key)| {
             let wanted = at_entry(&key.expr, subject.entry);
             match_key(e, &wanted).is_some_and(|(op, operand)| {
@@ -119,16 +122,16 @@ fn way(
     let mut in_index: Vec<&Expr> = Vec::new();
     let mut rest = 0.0;
     for condition in conditions {
-        if answers(&condition.expr) {
+        if is_index_qual(&condition.expr) {
             in_index.push(&condition.expr);
             continue;
         }
-        let said = !checked
+        let implied = !checked
             && predicate
                 .as_ref()
                 .is_some_and(|p| implies(&[p], &condition.expr, subject.entry));
-        if !said {
-            rest += calls(&condition.expr);
+        if !implied {
+            rest += operator_calls(&condition.expr);
         }
     }
     // The end of a search: equalities, then one key with bounds.
@@ -163,37 +166,37 @@ fn way(
         .into_iter()
         .filter(|p| !implies(&in_index, p, subject.entry));
     let extra: Vec<&Expr> = extra.collect();
-    let with = |list: &[&Expr]| subject.chances(list.iter().chain(&extra).copied());
+    let with = |list: &[&Expr]| subject.conjunction_selectivity(list.iter().chain(&extra).copied());
     let whole = index.unique
         && (0..index.keys.len()).all(|i| keys.iter().any(|k| k.key == i && k.op == KeyOp::Eq))
         && !keys.iter().any(|k| k.op == KeyOp::Any);
-    Way {
+    IndexPath {
         index: position,
-        walked: with(&bounding),
-        found: with(&in_index),
-        whole,
-        searches: searches(&keys, |_| true),
-        places: searches(&keys, |key| key < bounded),
-        operands: keys.iter().map(|k| calls(&k.operand)).sum(),
-        rest,
-        partial: predicate
+        scan_selectivity: with(&bounding),
+        index_selectivity: with(&in_index),
+        is_unique_lookup: whole,
+        searches: search_count(&keys, |_| true),
+        distinct_searches: search_count(&keys, |key| key < bounded),
+        operand_calls: keys.iter().map(|k| operator_calls(&k.operand)).sum(),
+        filter_calls: rest,
+        partial_density: predicate
             .as_ref()
-            .map(|_| size::entries_a_page(subject.table, index)),
-        ordered,
-        sorted: match ordered && !keys.iter().any(|k| k.op == KeyOp::Any && k.key > 0) {
+            .map(|_| size::entries_per_page(subject.table, index)),
+        is_btree: ordered,
+        sorted_keys: match ordered && !keys.iter().any(|k| k.op == KeyOp::Any && k.key > 0) {
             true => (
-                given(index, subject.entry, order, fixed, false),
-                given(index, subject.entry, order, fixed, true),
+                presorted_key_count(index, subject.entry, order, fixed, false),
+                presorted_key_count(index, subject.entry, order, fixed, true),
             ),
             false => (0, 0),
         },
-        tried: predicate.is_some(),
+        always_considered: predicate.is_some(),
         keys,
     }
 }
 
 /// How many searches a list of values needs.
-fn searches(keys: &[KeyCondition], counts: impl Fn(usize) -> bool) -> f64 {
+fn search_count(keys: &[KeyCondition], counts: impl Fn(usize) -> bool) -> f64 {
     let lists = keys.iter().filter(|k| k.op == KeyOp::Any && counts(k.key));
     lists
         .map(|k| match &k.operand {
@@ -206,20 +209,20 @@ fn searches(keys: &[KeyCondition], counts: impl Fn(usize) -> bool) -> f64 {
 }
 
 /// How many keys of the order an index gives, read forwards or backwards.
-fn given(
+fn presorted_key_count(
     index: &Index,
     entry: u32,
     order: &[&OrderKey],
     fixed: &dyn Fn(&Expr) -> bool,
     backward: bool,
 ) -> usize {
-    let mut given = 0;
+    let mut count = 0;
     for key in &index.keys {
         let expr = at_entry(&key.expr, entry);
         if fixed(&expr) {
             continue;
         }
-        let Some(wanted) = order.get(given) else {
+        let Some(wanted) = order.get(count) else {
             break;
         };
         let same = wanted.expr == expr
@@ -228,9 +231,9 @@ fn given(
         if !same {
             break;
         }
-        given += 1;
+        count += 1;
     }
-    given
+    count
 }
 
 /// Whether conditions leave one value to an expression.
@@ -253,29 +256,29 @@ fn is_fixed(e: &Expr, conditions: &[Conjunct]) -> bool {
     })
 }
 
-fn spread(subject: &Subject<'_>, e: &Expr) -> Spread {
+fn estimate_n_distinct(subject: &SelectivityEstimator<'_>, e: &Expr) -> NDistinct {
     match e {
         Expr::Column { column, .. } => {
             let column = *column as usize;
             if subject.is_unique(column) {
-                Spread::Unique
+                NDistinct::Unique
             } else if subject.table.columns[column].declared.ty == Type::Bool {
-                Spread::Bool
+                NDistinct::Bool
             } else {
-                Spread::Unknown
+                NDistinct::Unknown
             }
         }
-        _ => Spread::Unknown,
+        _ => NDistinct::Unknown,
     }
 }
 
 /// Whether a condition has a sub-select that the planner makes a join of, or whose costs would count.
-fn has_subselect(e: &Expr) -> bool {
+fn has_subquery(e: &Expr) -> bool {
     let mut found = false;
     walk::expr(&mut e.clone(), 0, &mut |e, _| {
         match e {
             Expr::Exists(_) | Expr::AnyOfRows { .. } => found = true,
-            Expr::Subquery(plan) | Expr::ArraySubquery(plan) => found |= !plan.once,
+            Expr::Subquery(plan) | Expr::ArraySubquery(plan) => found |= !plan.uncorrelated,
             _ => {}
         }
         true

@@ -28,55 +28,55 @@ pub(super) const ELEMENTS: usize = 10;
 
 /// The share of rows that pass a condition.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Chance {
-    Known(f64),
+pub(super) enum Selectivity {
+    Constant(f64),
     /// Equality with one value of a column that has each value once.
-    OneRow,
+    UniqueEq,
     /// Equality with one of the values that a column is taken to have.
-    OneValue,
-    Not(Box<Chance>),
-    All(Vec<Chance>),
-    Any(Vec<Chance>),
+    Eq,
+    Not(Box<Selectivity>),
+    All(Vec<Selectivity>),
+    Any(Vec<Selectivity>),
     /// Equality with any of so many values that are known to differ.
-    Several(Box<Chance>, usize),
+    DistinctAny(Box<Selectivity>, usize),
 }
 
-impl Chance {
+impl Selectivity {
     /// The share, in a table of so many rows.
-    pub(super) fn of(&self, rows: f64) -> f64 {
-        let share = match self {
-            Chance::Known(share) => *share,
-            Chance::OneRow => 1.0 / rows.max(1.0),
-            Chance::OneValue => 1.0 / DISTINCT.min(rows.max(1.0)),
-            Chance::Not(chance) => 1.0 - chance.of(rows),
-            Chance::All(list) => list.iter().map(|c| c.of(rows)).product(),
-            Chance::Any(list) => list.iter().fold(0.0, |sum, chance| {
-                let one = chance.of(rows);
+    pub(super) fn for_rows(&self, rows: f64) -> f64 {
+        let fraction = match self {
+            Selectivity::Constant(fraction) => *fraction,
+            Selectivity::UniqueEq => 1.0 / rows.max(1.0),
+            Selectivity::Eq => 1.0 / DISTINCT.min(rows.max(1.0)),
+            Selectivity::Not(selectivity) => 1.0 - selectivity.for_rows(rows),
+            Selectivity::All(list) => list.iter().map(|c| c.for_rows(rows)).product(),
+            Selectivity::Any(list) => list.iter().fold(0.0, |sum, selectivity| {
+                let one = selectivity.for_rows(rows);
                 sum + one - sum * one
             }),
-            Chance::Several(chance, count) => {
-                let one = chance.of(rows);
-                let apart = one * *count as f64;
-                match apart <= 1.0 {
-                    true => apart,
+            Selectivity::DistinctAny(selectivity, count) => {
+                let one = selectivity.for_rows(rows);
+                let disjoint_sum = one * *count as f64;
+                match disjoint_sum <= 1.0 {
+                    true => disjoint_sum,
                     false => 1.0 - (1.0 - one).powi(*count as i32),
                 }
             }
         };
-        share.clamp(0.0, 1.0)
+        fraction.clamp(0.0, 1.0)
     }
 }
 
 /// A table at an entry of a range table, as conditions see it.
 #[derive(Clone, Copy)]
-pub(super) struct Subject<'a> {
+pub(super) struct SelectivityEstimator<'a> {
     pub(super) table: &'a Table,
     pub(super) entry: u32,
     /// Which of its indexes have all rows that pass.
     pub(super) usable: &'a [bool],
 }
 
-impl Subject<'_> {
+impl SelectivityEstimator<'_> {
     fn column(&self, e: &Expr) -> Option<usize> {
         match e {
             Expr::Column {
@@ -100,93 +100,95 @@ impl Subject<'_> {
     }
 
     /// Equality of an expression with one value.
-    fn equality(&self, e: &Expr) -> Chance {
+    fn equality(&self, e: &Expr) -> Selectivity {
         match self.column(e) {
-            Some(column) if self.is_unique(column) => Chance::OneRow,
+            Some(column) if self.is_unique(column) => Selectivity::UniqueEq,
             Some(column) if self.table.columns[column].declared.ty == Type::Bool => {
-                Chance::Known(0.5)
+                Selectivity::Constant(0.5)
             }
-            _ => Chance::OneValue,
+            _ => Selectivity::Eq,
         }
     }
 
     /// A side of a comparison that depends on rows of the table, rather than the other one.
-    fn measured<'e>(&self, sides: &'e (Expr, Expr)) -> &'e Expr {
+    fn variable_side<'e>(&self, sides: &'e (Expr, Expr)) -> &'e Expr {
         match walk::entries_used(&sides.0) & (1 << self.entry) != 0 {
             true => &sides.0,
             false => &sides.1,
         }
     }
 
-    fn compare(&self, op: Compare, sides: &(Expr, Expr)) -> Chance {
+    fn compare(&self, op: Compare, sides: &(Expr, Expr)) -> Selectivity {
         let equal = || match (self.column(&sides.0), self.column(&sides.1)) {
-            (Some(_), Some(_)) => Chance::OneValue,
-            _ => self.equality(self.measured(sides)),
+            (Some(_), Some(_)) => Selectivity::Eq,
+            _ => self.equality(self.variable_side(sides)),
         };
         if matches!(&sides.0, Expr::Const(Value::Null))
             || matches!(&sides.1, Expr::Const(Value::Null))
         {
-            return Chance::Known(0.0);
+            return Selectivity::Constant(0.0);
         }
         match op {
             Compare::Eq => equal(),
-            Compare::Ne => Chance::Not(Box::new(equal())),
-            Compare::Lt | Compare::Le | Compare::Gt | Compare::Ge => Chance::Known(INEQUALITY),
+            Compare::Ne => Selectivity::Not(Box::new(equal())),
+            Compare::Lt | Compare::Le | Compare::Gt | Compare::Ge => {
+                Selectivity::Constant(INEQUALITY)
+            }
         }
     }
 
     /// One condition.
-    pub(super) fn chance(&self, e: &Expr) -> Chance {
+    pub(super) fn selectivity(&self, e: &Expr) -> Selectivity {
         match e {
-            Expr::Const(Value::Bool(true)) => Chance::Known(1.0),
-            Expr::Const(_) => Chance::Known(0.0),
-            Expr::And(list) => self.chances(list),
-            Expr::Or(list) => Chance::Any(list.iter().map(|e| self.chance(e)).collect()),
-            Expr::Not(e) => Chance::Not(Box::new(self.chance(e))),
+            Expr::Const(Value::Bool(true)) => Selectivity::Constant(1.0),
+            Expr::Const(_) => Selectivity::Constant(0.0),
+            Expr::And(list) => self.conjunction_selectivity(list),
+            Expr::Or(list) => Selectivity::Any(list.iter().map(|e| self.selectivity(e)).collect()),
+            Expr::Not(e) => Selectivity::Not(Box::new(self.selectivity(e))),
             Expr::Compare { op, sides, .. } => self.compare(*op, sides),
             Expr::CompareRows { op, fields } => match fields.first() {
                 Some((a, b, _)) => self.compare(*op, &(a.clone(), b.clone())),
-                None => Chance::Known(OTHER),
+                None => Selectivity::Constant(OTHER),
             },
             Expr::Distinct {
                 distinct, sides, ..
             } => {
                 let equal = self.compare(Compare::Eq, sides);
                 match distinct {
-                    true => Chance::Not(Box::new(equal)),
+                    true => Selectivity::Not(Box::new(equal)),
                     false => equal,
                 }
             }
             Expr::IsNull { negated, .. } => match negated {
-                true => Chance::Known(1.0 - NULL),
-                false => Chance::Known(NULL),
+                true => Selectivity::Constant(1.0 - NULL),
+                false => Selectivity::Constant(NULL),
             },
             Expr::IsBool {
                 expr,
                 value,
                 negated,
             } => match value != negated {
-                true => self.chance(expr),
-                false => Chance::Not(Box::new(self.chance(expr))),
+                true => self.selectivity(expr),
+                false => Selectivity::Not(Box::new(self.selectivity(expr))),
             },
             Expr::AnyOfArray { op, all, sides, .. } => self.array(*op, *all, sides),
             Expr::Call { function, .. } => match function {
-                Function::ArrayContains => Chance::Known(MATCH),
-                Function::JsonbContains => Chance::Known(JSON_CONTAINS),
-                Function::Like(_) => Chance::Known(MATCH),
-                _ => Chance::Known(FUNCTION),
+                Function::ArrayContains => Selectivity::Constant(MATCH),
+                Function::JsonbContains => Selectivity::Constant(JSON_CONTAINS),
+                Function::Like(_) => Selectivity::Constant(MATCH),
+                _ => Selectivity::Constant(FUNCTION),
             },
-            Expr::Host { .. } | Expr::Routine { .. } => Chance::Known(FUNCTION),
+            Expr::Host { .. } | Expr::Routine { .. } => Selectivity::Constant(FUNCTION),
             Expr::Column { .. } => self.equality(e),
-            _ => Chance::Known(OTHER),
+            _ => Selectivity::Constant(OTHER),
         }
     }
 
-    fn array(&self, op: Compare, all: bool, sides: &(Expr, Expr)) -> Chance {
+    fn array(&self, op: Compare, all: bool, sides: &(Expr, Expr)) -> Selectivity {
         let one = match op {
             Compare::Eq => self.equality(&sides.0),
-            Compare::Ne => Chance::Not(Box::new(self.equality(&sides.0))),
-            _ => Chance::Known(INEQUALITY),
+            Compare::Ne => Selectivity::Not(Box::new(self.equality(&sides.0))),
+            _ => Selectivity::Constant(INEQUALITY),
         };
         let (count, known) = match &sides.1 {
             Expr::Array(items) => (items.len(), true),
@@ -194,23 +196,26 @@ impl Subject<'_> {
             _ => (ELEMENTS, false),
         };
         match (all, op) {
-            (false, Compare::Eq) if known => Chance::Several(Box::new(one), count),
+            (false, Compare::Eq) if known => Selectivity::DistinctAny(Box::new(one), count),
             (true, Compare::Ne) if known => {
                 let equal = Box::new(self.equality(&sides.0));
-                Chance::Not(Box::new(Chance::Several(equal, count)))
+                Selectivity::Not(Box::new(Selectivity::DistinctAny(equal, count)))
             }
-            (false, _) => Chance::Any(vec![one; count]),
-            (true, _) => Chance::All(vec![one; count]),
+            (false, _) => Selectivity::Any(vec![one; count]),
+            (true, _) => Selectivity::All(vec![one; count]),
         }
     }
 
     /// Conditions that must all hold. Two bounds of one value are a range.
-    pub(super) fn chances<'e>(&self, list: impl IntoIterator<Item = &'e Expr>) -> Chance {
+    pub(super) fn conjunction_selectivity<'e>(
+        &self,
+        list: impl IntoIterator<Item = &'e Expr>,
+    ) -> Selectivity {
         let mut parts = Vec::new();
         let mut bounds: Vec<(&Expr, bool, bool)> = Vec::new();
         for e in list {
             let Some((of, lower)) = self.bound(e) else {
-                parts.push(self.chance(e));
+                parts.push(self.selectivity(e));
                 continue;
             };
             match bounds.iter_mut().find(|(known, ..)| *known == of) {
@@ -219,11 +224,11 @@ impl Subject<'_> {
             }
         }
         let bounds = bounds.into_iter().map(|(_, low, high)| match low && high {
-            true => Chance::Known(RANGE),
-            false => Chance::Known(INEQUALITY),
+            true => Selectivity::Constant(RANGE),
+            false => Selectivity::Constant(INEQUALITY),
         });
         parts.extend(bounds);
-        Chance::All(parts)
+        Selectivity::All(parts)
     }
 
     /// What a condition bounds, and whether from below.
@@ -246,8 +251,8 @@ impl Subject<'_> {
 }
 
 /// How many operators and functions are called to compute an expression, as the planner counts them.
-pub(super) fn calls(e: &Expr) -> f64 {
-    let sum = |list: &[Expr]| list.iter().map(calls).sum::<f64>();
+pub(super) fn operator_calls(e: &Expr) -> f64 {
+    let sum = |list: &[Expr]| list.iter().map(operator_calls).sum::<f64>();
     match e {
         Expr::Const(_)
         | Expr::Param(_)
@@ -256,41 +261,47 @@ pub(super) fn calls(e: &Expr) -> f64 {
         | Expr::Group { .. }
         | Expr::Window(_) => 0.0,
         Expr::And(list) | Expr::Or(list) | Expr::Coalesce(list) | Expr::Array(list) => sum(list),
-        Expr::Not(e) | Expr::IsNull { expr: e, .. } | Expr::IsBool { expr: e, .. } => calls(e),
+        Expr::Not(e) | Expr::IsNull { expr: e, .. } | Expr::IsBool { expr: e, .. } => {
+            operator_calls(e)
+        }
         Expr::Compare { sides, .. } | Expr::Distinct { sides, .. } | Expr::NullIf { sides, .. } => {
-            1.0 + calls(&sides.0) + calls(&sides.1)
+            1.0 + operator_calls(&sides.0) + operator_calls(&sides.1)
         }
         Expr::CompareRows { fields, .. } => {
             let fields = fields.iter();
-            fields.map(|(a, b, _)| 1.0 + calls(a) + calls(b)).sum()
+            fields
+                .map(|(a, b, _)| 1.0 + operator_calls(a) + operator_calls(b))
+                .sum()
         }
         Expr::Case {
             branches,
             otherwise,
         } => {
             let branches = branches.iter();
-            let branches: f64 = branches.map(|(when, then)| calls(when) + calls(then)).sum();
-            branches + calls(otherwise)
+            let branches: f64 = branches
+                .map(|(when, then)| operator_calls(when) + operator_calls(then))
+                .sum();
+            branches + operator_calls(otherwise)
         }
-        Expr::Extreme { args, .. } => 1.0 + sum(args),
+        Expr::MinMax { args, .. } => 1.0 + sum(args),
         Expr::AnyOfArray { sides, .. } => {
             let elements = match &sides.1 {
                 Expr::Array(items) => items.len(),
                 Expr::Const(Value::Array(items)) => items.len(),
                 _ => ELEMENTS,
             };
-            0.5 * elements as f64 + calls(&sides.0) + calls(&sides.1)
+            0.5 * elements as f64 + operator_calls(&sides.0) + operator_calls(&sides.1)
         }
-        Expr::AnyOfRows { left, .. } => left.iter().map(|(e, _)| 1.0 + calls(e)).sum(),
+        Expr::AnyOfRows { left, .. } => left.iter().map(|(e, _)| 1.0 + operator_calls(e)).sum(),
         Expr::Subquery(_) | Expr::Exists(_) | Expr::ArraySubquery(_) => 0.0,
-        Expr::Record(fields) => fields.iter().map(|(e, _)| calls(e)).sum(),
+        Expr::Record(fields) => fields.iter().map(|(e, _)| operator_calls(e)).sum(),
         Expr::Cast { expr, from, to, .. } => {
             let texts = [Type::Text, Type::Varchar];
             let same = from == to
                 || texts.contains(from) && texts.contains(to)
                 // Operators take integers of different sizes.
                 || is_integer(*from) && is_integer(*to);
-            calls(expr) + if same { 0.0 } else { 1.0 }
+            operator_calls(expr) + if same { 0.0 } else { 1.0 }
         }
         Expr::Call { args, .. } | Expr::Host { args, .. } => 1.0 + sum(args),
         Expr::Routine { args, .. } => 100.0 + sum(args),

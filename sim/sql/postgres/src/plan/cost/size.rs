@@ -5,11 +5,11 @@ use crate::plan::catalog::{Column, Index, Table};
 use crate::plan::types::{Modifier, Type};
 
 /// What of a page holds rows.
-const ROOM: usize = 8_168;
+const USABLE_PAGE_BYTES: usize = 8_168;
 /// A row's header, and its line pointer.
-const BESIDE_DATA: usize = 24 + 4;
+const TUPLE_OVERHEAD: usize = 24 + 4;
 /// An empty table may be one that will grow.
-const LEAST_PAGES: usize = 10;
+const MIN_PAGES: usize = 10;
 /// What a value of no known width is taken to need.
 const UNKNOWN_WIDTH: usize = 32;
 
@@ -17,10 +17,10 @@ const UNKNOWN_WIDTH: usize = 32;
 fn width(ty: Type, modifier: Option<Modifier>) -> usize {
     // A character may need four bytes; longer texts are taken to be half full.
     let text = |characters: u32| {
-        let most = 4 * characters as usize + 4;
-        match most {
-            0..=32 => most,
-            33..1_000 => 32 + (most - 32) / 2,
+        let max_width = 4 * characters as usize + 4;
+        match max_width {
+            0..=32 => max_width,
+            33..1_000 => 32 + (max_width - 32) / 2,
             _ => 32 + (1_000 - 32) / 2,
         }
     };
@@ -42,14 +42,14 @@ fn column_width(column: &Column) -> usize {
 }
 
 /// How many rows a page of a table is taken to have, if it was never counted.
-pub fn rows_a_page(table: &Table) -> usize {
+pub fn rows_per_page(table: &Table) -> usize {
     let live = table.columns.iter().filter(|column| !column.dropped);
     let data: usize = live.map(column_width).sum();
-    (ROOM / (data + BESIDE_DATA)).max(1)
+    (USABLE_PAGE_BYTES / (data + TUPLE_OVERHEAD)).max(1)
 }
 
 /// How many entries a page of an index is taken to have, if it was made on an empty table.
-pub(super) fn entries_a_page(table: &Table, index: &Index) -> usize {
+pub(super) fn entries_per_page(table: &Table, index: &Index) -> usize {
     let keys = index.keys.iter().map(|key| match key.column {
         Some(column) => column_width(&table.columns[column]),
         None => width(key.ty, None),
@@ -57,28 +57,26 @@ pub(super) fn entries_a_page(table: &Table, index: &Index) -> usize {
     let include = index.include.iter();
     let include = include.map(|column| column_width(&table.columns[*column]));
     let data: usize = keys.chain(include).sum();
-    (ROOM / (data + BESIDE_DATA)).max(1)
+    (USABLE_PAGE_BYTES / (data + TUPLE_OVERHEAD)).max(1)
 }
 
 /// The number of rows that a table of so many pages is taken to have, if it was never counted.
 pub fn estimated_rows(table: &Table, pages: usize) -> usize {
-    rows_a_page(table) * pages.max(LEAST_PAGES)
+    rows_per_page(table) * pages.max(MIN_PAGES)
 }
 
 /// The pages that the planner reckons with.
-pub(super) fn pages_taken(table: &Table, pages: usize) -> usize {
-    match table.counted {
+pub(super) fn assumed_pages(table: &Table, pages: usize) -> usize {
+    match table.stats {
         Some(_) => pages,
-        None => pages.max(LEAST_PAGES),
+        None => pages.max(MIN_PAGES),
     }
 }
 
 /// The rows that the planner takes a table to have.
-pub(super) fn rows_taken(table: &Table, pages: usize) -> f64 {
-    match table.counted {
-        Some(counted) => {
-            (counted.rows / counted.pages.max(1) as f64 * pages as f64).round_ties_even()
-        }
+pub(super) fn assumed_rows(table: &Table, pages: usize) -> f64 {
+    match table.stats {
+        Some(stats) => (stats.rows / stats.pages.max(1) as f64 * pages as f64).round_ties_even(),
         None => estimated_rows(table, pages) as f64,
     }
 }

@@ -24,7 +24,7 @@ enum State {
     Decimal(Option<Decimal>, i64),
     Float(Option<f64>, i64),
     Interval(Option<(i32, i32, i64)>),
-    Extreme(Option<Value>),
+    MinMax(Option<Value>),
     Bool(Option<bool>),
     Text(Option<String>),
     Items(Option<Vec<Value>>),
@@ -40,7 +40,7 @@ impl Accumulator {
             F::SumNumeric | F::AvgNumeric => State::Decimal(None, 0),
             F::SumFloat | F::AvgFloat => State::Float(None, 0),
             F::SumInterval => State::Interval(None),
-            F::Min | F::Max => State::Extreme(None),
+            F::Min | F::Max => State::MinMax(None),
             F::BoolAnd | F::BoolOr => State::Bool(None),
             F::StringAgg => State::Text(None),
             F::ArrayAgg | F::JsonAgg { .. } | F::JsonObjectAgg { .. } => State::Items(None),
@@ -62,7 +62,7 @@ impl Accumulator {
                 seen.push(args.to_vec());
                 Ok(())
             }
-            None => take(&mut self.state, aggregate, args),
+            None => transition(&mut self.state, aggregate, args),
         }
     }
 
@@ -77,10 +77,10 @@ impl Accumulator {
             }
             rows.dedup_by(|a, b| row_order(a, b, &aggregate.by) == Ordering::Equal);
             for row in rows {
-                take(&mut self.state, aggregate, &row)?;
+                transition(&mut self.state, aggregate, &row)?;
             }
         }
-        result(self.state, aggregate)
+        finalize(self.state, aggregate)
     }
 }
 
@@ -101,7 +101,7 @@ fn decimal(value: &Value) -> Decimal {
     }
 }
 
-fn take(state: &mut State, aggregate: &Aggregate, args: &[Value]) -> Result<(), DbError> {
+fn transition(state: &mut State, aggregate: &Aggregate, args: &[Value]) -> Result<(), DbError> {
     let function = aggregate.function;
     let first = args.first().unwrap_or(&Value::Null);
     let keeps_nulls = matches!(
@@ -150,7 +150,7 @@ fn take(state: &mut State, aggregate: &Aggregate, args: &[Value]) -> Result<(), 
             let (m, d, u) = sum.unwrap_or((0, 0, 0));
             *sum = Some((m + months, d + days, u + micros));
         }
-        State::Extreme(best) => {
+        State::MinMax(best) => {
             let better = best.as_ref().is_none_or(|b| {
                 let wanted = if function == AggregateFunction::Min {
                     Ordering::Less
@@ -196,7 +196,7 @@ fn take(state: &mut State, aggregate: &Aggregate, args: &[Value]) -> Result<(), 
     Ok(())
 }
 
-fn result(state: State, aggregate: &Aggregate) -> Result<Value, DbError> {
+fn finalize(state: State, aggregate: &Aggregate) -> Result<Value, DbError> {
     let average = matches!(
         aggregate.function,
         AggregateFunction::AvgNumeric | AggregateFunction::AvgFloat
@@ -216,7 +216,7 @@ fn result(state: State, aggregate: &Aggregate) -> Result<Value, DbError> {
             days,
             micros,
         }),
-        State::Extreme(best) => best.unwrap_or(Value::Null),
+        State::MinMax(best) => best.unwrap_or(Value::Null),
         State::Bool(all) => all.map_or(Value::Null, Value::Bool),
         State::Text(joined) => joined.map_or(Value::Null, Value::text),
         State::Items(None) => Value::Null,

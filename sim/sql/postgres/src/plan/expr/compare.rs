@@ -122,7 +122,7 @@ pub fn compare(op: Compare, a: &Value, b: &Value, by: &Comparison) -> Option<boo
 
 /// Whether two values are the same, NULL being equal to NULL: for `DISTINCT`, grouping and
 /// `IS NOT DISTINCT FROM`.
-pub fn same(a: &Value, b: &Value, by: &Comparison) -> bool {
+pub fn is_not_distinct(a: &Value, b: &Value, by: &Comparison) -> bool {
     match (a.is_null(), b.is_null()) {
         (true, true) => true,
         (false, false) => order(a, b, by) == Ordering::Equal,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
 
-use super::compare::{compare, compare_fields, order, same};
+use super::compare::{compare, compare_fields, is_not_distinct, order};
 use super::{Compare, Comparison, Expr, Host, HostFunction, Scope};
 use crate::plan::query::SubPlan;
 use crate::plan::types::convert::{Conversion, convert};
@@ -16,7 +16,7 @@ static NULL: Value = Value::Null;
 
 /// A value that is there already: that of a constant, a parameter or a column.
 #[inline]
-fn given<'a>(expr: &'a Expr, scope: &'a Scope<'a>) -> Option<&'a Value> {
+fn borrow_value<'a>(expr: &'a Expr, scope: &'a Scope<'a>) -> Option<&'a Value> {
     let value = match expr {
         Expr::Const(value) => Some(value),
         Expr::Param(index) => scope.params.get(*index),
@@ -44,7 +44,7 @@ pub fn eval<'a, H: Host + ?Sized>(
 ) -> Result<Cow<'a, Value>, H::Error> {
     Ok(match expr {
         Expr::Const(_) | Expr::Param(_) | Expr::Column { .. } => {
-            Cow::Borrowed(given(expr, scope).unwrap_or(&NULL))
+            Cow::Borrowed(borrow_value(expr, scope).unwrap_or(&NULL))
         }
         Expr::Group { level, index } => {
             Cow::Borrowed(scope.at(*level).group.get(*index as usize).unwrap_or(&NULL))
@@ -54,7 +54,7 @@ pub fn eval<'a, H: Host + ?Sized>(
             level,
             entry,
             column,
-        } => Cow::Owned(host.system(*column, *entry as usize, scope.at(*level))?),
+        } => Cow::Owned(host.read_system_column(*column, *entry as usize, scope.at(*level))?),
         Expr::And(_)
         | Expr::Or(_)
         | Expr::Not(_)
@@ -65,7 +65,7 @@ pub fn eval<'a, H: Host + ?Sized>(
         | Expr::IsBool { .. }
         | Expr::AnyOfArray { .. }
         | Expr::AnyOfRows { .. }
-        | Expr::Exists(_) => Cow::Owned(truth(test(expr, scope, host)?)),
+        | Expr::Exists(_) => Cow::Owned(truth_value(test(expr, scope, host)?)),
         Expr::Case {
             branches,
             otherwise,
@@ -95,7 +95,7 @@ pub fn eval<'a, H: Host + ?Sized>(
                 left
             }
         }
-        Expr::Extreme { greatest, by, args } => extreme(*greatest, by, args, scope, host)?,
+        Expr::MinMax { greatest, by, args } => eval_min_max(*greatest, by, args, scope, host)?,
         Expr::Cast {
             expr,
             from,
@@ -125,7 +125,7 @@ pub fn eval<'a, H: Host + ?Sized>(
                 Cow::Owned(function.call(&[&a, &b])?)
             }
             args => {
-                let values = all(args, scope, host)?;
+                let values = eval_all(args, scope, host)?;
                 let borrowed: Vec<&Value> = values.iter().map(Cow::as_ref).collect();
                 Cow::Owned(function.call(&borrowed)?)
             }
@@ -142,7 +142,7 @@ pub fn eval<'a, H: Host + ?Sized>(
             if routine.strict && values.iter().any(Value::is_null) {
                 return Ok(Cow::Borrowed(&NULL));
             }
-            Cow::Owned(host.routine(routine, types, &values)?)
+            Cow::Owned(host.call_user_function(routine, types, &values)?)
         }
         Expr::Host { function, args } => {
             let mut values = Vec::with_capacity(args.len());
@@ -156,7 +156,7 @@ pub fn eval<'a, H: Host + ?Sized>(
             Cow::Owned(host.call(*function, &values)?)
         }
         Expr::Array(items) => {
-            let values = all(items, scope, host)?;
+            let values = eval_all(items, scope, host)?;
             Cow::Owned(Value::Array(
                 values.into_iter().map(Cow::into_owned).collect(),
             ))
@@ -192,7 +192,7 @@ pub fn too_many_rows() -> DbError {
     )
 }
 
-fn truth(value: Option<bool>) -> Value {
+fn truth_value(value: Option<bool>) -> Value {
     value.map_or(Value::Null, Value::Bool)
 }
 
@@ -201,10 +201,10 @@ fn rows<H: Host + ?Sized>(
     scope: &Scope<'_>,
     host: &mut H,
 ) -> Result<Arc<[Row]>, H::Error> {
-    host.rows(plan, scope)
+    host.subquery_rows(plan, scope)
 }
 
-fn all<'a, H: Host + ?Sized>(
+fn eval_all<'a, H: Host + ?Sized>(
     exprs: &'a [Expr],
     scope: &'a Scope<'a>,
     host: &mut H,
@@ -212,7 +212,7 @@ fn all<'a, H: Host + ?Sized>(
     exprs.iter().map(|e| eval(e, scope, host)).collect()
 }
 
-fn extreme<'a, H: Host + ?Sized>(
+fn eval_min_max<'a, H: Host + ?Sized>(
     greatest: bool,
     by: &Comparison,
     args: &'a [Expr],
@@ -247,12 +247,14 @@ pub fn test<'a, H: Host + ?Sized>(
     host: &mut H,
 ) -> Result<Option<bool>, H::Error> {
     Ok(match expr {
-        Expr::And(parts) => junction(parts, false, scope, host)?,
-        Expr::Or(parts) => junction(parts, true, scope, host)?,
+        Expr::And(parts) => eval_and_or(parts, false, scope, host)?,
+        Expr::Or(parts) => eval_and_or(parts, true, scope, host)?,
         Expr::Not(inner) => test(inner, scope, host)?.map(|b| !b),
         Expr::Compare { op, by, sides } => {
             // Most comparisons are between a column and a value.
-            if let (Some(left), Some(right)) = (given(&sides.0, scope), given(&sides.1, scope)) {
+            if let (Some(left), Some(right)) =
+                (borrow_value(&sides.0, scope), borrow_value(&sides.1, scope))
+            {
                 return Ok(compare(*op, left, right, by));
             }
             let left = eval(&sides.0, scope, host)?;
@@ -273,7 +275,7 @@ pub fn test<'a, H: Host + ?Sized>(
         } => {
             let left = eval(&sides.0, scope, host)?;
             let right = eval(&sides.1, scope, host)?;
-            Some(same(&left, &right, by) != *distinct)
+            Some(is_not_distinct(&left, &right, by) != *distinct)
         }
         Expr::IsNull { expr, negated } => Some(eval(expr, scope, host)?.is_null() != *negated),
         Expr::IsBool {
@@ -312,7 +314,7 @@ pub fn test<'a, H: Host + ?Sized>(
 }
 
 /// AND (`stop` false) and OR (`stop` true).
-fn junction<'a, H: Host + ?Sized>(
+fn eval_and_or<'a, H: Host + ?Sized>(
     parts: &'a [Expr],
     stop: bool,
     scope: &'a Scope<'a>,

@@ -42,45 +42,46 @@ const PATTERNS: [&str; 22] = [
 /// # Errors
 /// `unsupported` for a pattern that is not modelled.
 pub(super) fn to_char(value: &Value, pattern: &str) -> Result<Value, DbError> {
-    let (Value::Timestamp(instant) | Value::TimestampTz(instant)) = value else {
+    let (Value::Timestamp(timestamp) | Value::TimestampTz(timestamp)) = value else {
         panic!("to_char got {value:?}");
     };
-    if pattern.is_empty() || *instant == INFINITY || *instant == i64::MIN {
+    if pattern.is_empty() || *timestamp == INFINITY || *timestamp == i64::MIN {
         return Ok(Value::text(""));
     }
-    clock::see();
-    let mut shown = String::new();
+    clock::mark_observed();
+    let mut output = String::new();
     let mut rest = pattern;
     while let Some(c) = rest.chars().next() {
         if let Some(quoted) = rest.strip_prefix('"') {
             let end = quoted.find('"').unwrap_or(quoted.len());
-            shown.push_str(&quoted[..end]);
+            output.push_str(&quoted[..end]);
             rest = quoted.get(end + 1..).unwrap_or("");
             continue;
         }
         if !c.is_ascii_alphanumeric() && c != '\\' {
-            shown.push(c);
+            output.push(c);
             rest = &rest[c.len_utf8()..];
             continue;
         }
         let found = PATTERNS.iter().find(|p| rest.starts_with(**p));
         // `AM` and `PM` both show which half of the day it is; `DD` is not the start of `DDth`.
         let (length, text) = match found {
-            Some(found) => (found.len(), field(found, *instant)),
+            Some(found) => (found.len(), format_field(found, *timestamp)),
             None if rest.starts_with("AM") || rest.starts_with("PM") => {
-                let half = if instant.rem_euclid(DAY) < DAY / 2 {
+                let half = if timestamp.rem_euclid(DAY) < DAY / 2 {
                     "AM"
                 } else {
                     "PM"
                 };
                 (2, half.to_owned())
             }
-            None if rest.starts_with("DD") => {
-                (2, format!("{:02}", civil::from_days(day_of(*instant)).2))
-            }
+            None if rest.starts_with("DD") => (
+                2,
+                format!("{:02}", civil::from_days(epoch_day(*timestamp)).2),
+            ),
             None => {
-                let what = format!("to_char with {rest}");
-                return Err(DbError::unsupported(what, None));
+                let feature = format!("to_char with {rest}");
+                return Err(DbError::unsupported(feature, None));
             }
         };
         rest = &rest[length..];
@@ -90,24 +91,24 @@ pub(super) fn to_char(value: &Value, pattern: &str) -> Result<Value, DbError> {
         {
             return Err(DbError::unsupported("this suffix of to_char", None));
         }
-        shown.push_str(&text);
+        output.push_str(&text);
     }
-    Ok(Value::text(shown))
+    Ok(Value::text(output))
 }
 
 /// Days since 1970.
-fn day_of(instant: i64) -> i64 {
-    instant.div_euclid(DAY)
+fn epoch_day(timestamp: i64) -> i64 {
+    timestamp.div_euclid(DAY)
 }
 
-fn field(pattern: &str, instant: i64) -> String {
-    let (year, month, _) = civil::from_days(day_of(instant));
-    let micros = instant.rem_euclid(DAY);
+fn format_field(pattern: &str, timestamp: i64) -> String {
+    let (year, month, _) = civil::from_days(epoch_day(timestamp));
+    let micros = timestamp.rem_euclid(DAY);
     let seconds = micros / 1_000_000;
     let hour = seconds / 3600;
     let fraction = micros % 1_000_000;
     let month_name = MONTHS[month as usize - 1];
-    let day_name = DAYS[(day_of(instant) + 4).rem_euclid(7) as usize];
+    let day_name = DAYS[(epoch_day(timestamp) + 4).rem_euclid(7) as usize];
     match pattern {
         "YYYY" => format!("{year:04}"),
         "MM" => format!("{month:02}"),
@@ -115,7 +116,7 @@ fn field(pattern: &str, instant: i64) -> String {
             let before = (1..month).map(|m| i64::from(days_in(year, m))).sum::<i64>();
             format!(
                 "{:03}",
-                before + i64::from(civil::from_days(day_of(instant)).2)
+                before + i64::from(civil::from_days(epoch_day(timestamp)).2)
             )
         }
         "HH24" => format!("{hour:02}"),

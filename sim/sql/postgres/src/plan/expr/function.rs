@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rowlock_engine::hash;
 use rowlock_model::{DbError, Value};
 
-use super::compare::{order, same};
+use super::compare::{is_not_distinct, order};
 use super::{Comparison, format, json, number, pattern, temporal, text};
 use crate::plan::types::{Type, bits, composite, output, range};
 
@@ -26,7 +26,7 @@ pub enum Arithmetic {
 
 /// Operators on the bits of integers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bits {
+pub enum BitOp {
     /// `&`.
     And,
     /// `|`.
@@ -54,7 +54,7 @@ pub enum Rounding {
 
 /// Which end of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum Side {
     /// The start.
     Start,
     /// The end.
@@ -76,10 +76,10 @@ pub enum Function {
     Negate(Type),
     Abs(Type),
     Sign(Type),
-    Bits(Bits, Type),
+    Bits(BitOp, Type),
     BitNot(Type),
     /// The operators of bit strings.
-    BitString(Bits),
+    BitString(BitOp),
     GetBit,
     Power,
     SquareRoot,
@@ -90,13 +90,13 @@ pub enum Function {
     /// `round(numeric, int)`, `trunc(numeric, int)`.
     RoundTo(Rounding),
     /// `div(numeric, numeric)`.
-    WholeQuotient,
+    Div,
 
     Concat,
     /// `concat(..)`: NULLs are left out. Arguments are text.
     ConcatAll,
     /// `concat_ws(sep, ..)`.
-    ConcatWith,
+    ConcatWs,
     Lower,
     Upper,
     InitCap,
@@ -107,8 +107,8 @@ pub enum Function {
     Substring,
     LeftPart,
     RightPart,
-    Pad(End),
-    Trim(End),
+    Pad(Side),
+    Trim(Side),
     Replace,
     Translate,
     Position,
@@ -123,8 +123,8 @@ pub enum Function {
     /// `sha224` to `sha512`, by the number of bits.
     Sha(u16),
     /// `regexp_replace`.
-    ReplaceMatches,
-    HexOf,
+    RegexpReplace,
+    ToHex,
     QuoteLiteral,
     QuoteIdent,
     Format,
@@ -139,7 +139,7 @@ pub enum Function {
     BytesConcat,
     ConvertTo,
     /// `int4range(..)` and its kin; here and below, ranges are named by the type of their bounds.
-    RangeOf(Type),
+    MakeRange(Type),
     RangeOverlaps(Type),
     RangeContains(Type),
     RangeContainsValue(Type),
@@ -232,8 +232,8 @@ pub enum Function {
     RowIsNull(bool),
 
     /// `~`; `fold` ignores case (`~*`).
-    Matches {
-        fold: bool,
+    RegexpMatch {
+        ignore_case: bool,
     },
     /// `to_char` of a `timestamp` or `timestamptz`.
     ToChar,
@@ -275,7 +275,7 @@ impl Function {
         !matches!(
             self,
             Function::ConcatAll
-                | Function::ConcatWith
+                | Function::ConcatWs
                 | Function::Format
                 | Function::ArrayAppend
                 | Function::ArrayPrepend
@@ -292,7 +292,7 @@ impl Function {
                 | Function::JsonOutput(_)
                 | Function::NumNulls(_)
                 | Function::RowIsNull(_)
-                | Function::RangeOf(_)
+                | Function::MakeRange(_)
         )
     }
 
@@ -321,7 +321,7 @@ impl Function {
             | F::Ln
             | F::Round(..)
             | F::RoundTo(_)
-            | F::WholeQuotient => number::call(self, args),
+            | F::Div => number::call(self, args),
             F::TimestampPlusInterval
             | F::TimestampMinusInterval
             | F::TimestampMinusTimestamp
@@ -358,7 +358,7 @@ impl Function {
             | F::ArrayElement
             | F::ArraySlice
             | F::ArrayToString(_)
-            | F::StringToArray => self.array(args),
+            | F::StringToArray => self.call_array(args),
             F::JsonField(..)
             | F::JsonElement(..)
             | F::JsonbConcat
@@ -380,28 +380,28 @@ impl Function {
             | F::JsonBuildObject
             | F::JsonBuildArray(_)
             | F::RowToJson => json::call(self, args),
-            F::Matches { .. } | F::ReplaceMatches => pattern::call(self, args),
+            F::RegexpMatch { .. } | F::RegexpReplace => pattern::call(self, args),
             F::ToChar => format::to_char(args[0], string(args[1])),
             F::RowField(at, ty) => composite::field(string(args[0]), at, ty),
             F::RowIsNull(negated) => Ok(Value::Bool(match args[0] {
                 Value::Text(row) => composite::is_null(row, negated),
                 _ => !negated,
             })),
-            _ => self.text(args),
+            _ => self.call_text(args),
         }
     }
 
-    fn text(self, args: &[&Value]) -> Result<Value, DbError> {
+    fn call_text(self, args: &[&Value]) -> Result<Value, DbError> {
         use Function as F;
         Ok(match self {
             F::Concat => {
                 let (a, b) = (string(args[0]), string(args[1]));
                 Value::text([a, b].concat())
             }
-            F::ConcatAll => Value::text(joined("", args)),
-            F::ConcatWith => match args[0] {
+            F::ConcatAll => Value::text(join_non_null("", args)),
+            F::ConcatWs => match args[0] {
                 Value::Null => Value::Null,
-                separator => Value::text(joined(string(separator), &args[1..])),
+                separator => Value::text(join_non_null(string(separator), &args[1..])),
             },
             F::Lower => Value::text(string(args[0]).to_lowercase()),
             F::Upper => Value::text(string(args[0]).to_uppercase()),
@@ -467,14 +467,14 @@ impl Function {
                 let a = string(args[0]);
                 let b = || string(args[1]);
                 Value::text(match op {
-                    Bits::And => bits::combine(a, b(), "AND", |a, b| a && b)?,
-                    Bits::Or => bits::combine(a, b(), "OR", |a, b| a || b)?,
-                    Bits::Xor => bits::combine(a, b(), "XOR", |a, b| a != b)?,
-                    Bits::Left => bits::shift(a, int(args[1])),
-                    Bits::Right => bits::shift(a, -int(args[1])),
+                    BitOp::And => bits::combine(a, b(), "AND", |a, b| a && b)?,
+                    BitOp::Or => bits::combine(a, b(), "OR", |a, b| a || b)?,
+                    BitOp::Xor => bits::combine(a, b(), "XOR", |a, b| a != b)?,
+                    BitOp::Left => bits::shift(a, int(args[1])),
+                    BitOp::Right => bits::shift(a, -int(args[1])),
                 })
             }
-            F::HexOf => Value::text(format!("{:x}", int(args[0]))),
+            F::ToHex => Value::text(format!("{:x}", int(args[0]))),
             F::QuoteLiteral => Value::text(text::quote_literal(string(args[0]))),
             F::QuoteIdent => Value::text(text::quote_ident(string(args[0]))),
             F::Format => text::format(args)?,
@@ -491,7 +491,7 @@ impl Function {
             F::Encode => Value::text(text::encode(bytes(args[0]), string(args[1]))?),
             F::Decode => Value::Bytes(text::decode(string(args[0]), string(args[1]))?.into()),
             F::BytesConcat => Value::Bytes([bytes(args[0]), bytes(args[1])].concat().into()),
-            F::RangeOf(element) => {
+            F::MakeRange(element) => {
                 let bounds = args.get(2).map_or("[)", |b| string(b));
                 Value::text(range::make(args[0], args[1], bounds, element)?)
             }
@@ -515,7 +515,7 @@ impl Function {
         })
     }
 
-    fn array(self, args: &[&Value]) -> Result<Value, DbError> {
+    fn call_array(self, args: &[&Value]) -> Result<Value, DbError> {
         use Function as F;
         let by = Comparison::Plain;
         let of = |list: Vec<Value>| Value::Array(Arc::from(list));
@@ -547,14 +547,14 @@ impl Function {
                 Value::Null => Value::Null,
                 list => items(list)
                     .iter()
-                    .position(|v| same(v, args[1], &by))
+                    .position(|v| is_not_distinct(v, args[1], &by))
                     .map_or(Value::Null, |i| Value::Int(i as i64 + 1)),
             },
             F::ArrayRemove => match args[0] {
                 Value::Null => Value::Null,
                 list => of(items(list)
                     .iter()
-                    .filter(|v| !same(v, args[1], &by))
+                    .filter(|v| !is_not_distinct(v, args[1], &by))
                     .cloned()
                     .collect()),
             },
@@ -619,7 +619,7 @@ impl Function {
     }
 }
 
-fn joined(separator: &str, args: &[&Value]) -> String {
+fn join_non_null(separator: &str, args: &[&Value]) -> String {
     let parts: Vec<&str> = args.iter().filter_map(|a| a.as_str()).collect();
     parts.join(separator)
 }

@@ -11,12 +11,12 @@ use crate::plan::types::composite::RowType;
 use crate::plan::types::json::{self, Json};
 use crate::plan::types::{Type, input, output};
 
-fn read(value: &Value) -> Result<Json, DbError> {
+fn parse_value(value: &Value) -> Result<Json, DbError> {
     json::parse(string(value))
         .ok_or_else(|| DbError::postgres("22P02", "invalid input syntax for type json"))
 }
 
-fn refused(message: impl Into<std::sync::Arc<str>>) -> DbError {
+fn invalid_parameter(message: impl Into<std::sync::Arc<str>>) -> DbError {
     DbError::postgres("22023", message)
 }
 
@@ -28,19 +28,21 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
     use Function as F;
     Ok(match function {
         F::JsonField(as_text, ty) => {
-            let step = Step::Name(string(args[1]));
-            piece(descend(string(args[0]), ty, &step)?, as_text)
+            let step = PathElement::Name(string(args[1]));
+            extracted_value(descend(string(args[0]), ty, &step)?, as_text)
         }
         F::JsonElement(as_text, ty) => {
-            let step = Step::Position(int(args[1]));
-            piece(descend(string(args[0]), ty, &step)?, as_text)
+            let step = PathElement::Position(int(args[1]));
+            extracted_value(descend(string(args[0]), ty, &step)?, as_text)
         }
-        F::JsonPath(as_text, ty) => along(args[0], args[1], as_text, ty)?,
-        F::JsonbConcat => Value::text(concat(read(args[0])?, read(args[1])?).to_string()),
-        F::JsonbContains => Value::Bool(contains(&read(args[0])?, &read(args[1])?)),
-        F::JsonbHasKey => Value::Bool(has_key(&read(args[0])?, string(args[1]))),
+        F::JsonPath(as_text, ty) => extract_path(args[0], args[1], as_text, ty)?,
+        F::JsonbConcat => {
+            Value::text(concat(parse_value(args[0])?, parse_value(args[1])?).to_string())
+        }
+        F::JsonbContains => Value::Bool(contains(&parse_value(args[0])?, &parse_value(args[1])?)),
+        F::JsonbHasKey => Value::Bool(has_key(&parse_value(args[0])?, string(args[1]))),
         F::JsonbHasAny | F::JsonbHasAll => {
-            let whole = read(args[0])?;
+            let whole = parse_value(args[0])?;
             let mut keys = items(args[1]).iter().filter(|k| !k.is_null());
             Value::Bool(if function == F::JsonbHasAny {
                 keys.any(|key| has_key(&whole, string(key)))
@@ -48,7 +50,7 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
                 keys.all(|key| has_key(&whole, string(key)))
             })
         }
-        F::JsonTypeOf => Value::text(match read(args[0])? {
+        F::JsonTypeOf => Value::text(match parse_value(args[0])? {
             Json::Null => "null",
             Json::Bool(_) => "boolean",
             Json::Number(_) => "number",
@@ -64,7 +66,7 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             Value::Null => Value::Null,
             value => Value::text(json_output(value, ty)),
         },
-        F::JsonbBuildObject => Value::text(json_of_pairs(args)?.to_string()),
+        F::JsonbBuildObject => Value::text(object_from_pairs(args)?.to_string()),
         F::JsonBuildObject => {
             let mut text = String::from("{");
             for (i, pair) in args.chunks(2).enumerate() {
@@ -88,32 +90,34 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             let text = format!("[{}]", parts.join(", "));
             match ty {
                 Type::Json => Value::text(text),
-                _ => Value::text(read(&Value::text(text))?.to_string()),
+                _ => Value::text(parse_value(&Value::text(text))?.to_string()),
             }
         }
-        F::JsonbArrayLength => match read(args[0])? {
+        F::JsonbArrayLength => match parse_value(args[0])? {
             Json::Array(items) => Value::Int(items.len() as i64),
-            Json::Object(_) => return Err(refused("cannot get array length of a non-array")),
-            _ => return Err(refused("cannot get array length of a scalar")),
-        },
-        F::JsonbDeleteKeys => delete_keys(read(args[0])?, args[1])?,
-        F::JsonbDeleteElement => delete_element(read(args[0])?, int(args[1]))?,
-        F::JsonbDeletePath => {
-            let mut whole = read(args[0])?;
-            if !matches!(whole, Json::Array(_) | Json::Object(_)) {
-                return Err(refused("cannot delete path in scalar"));
+            Json::Object(_) => {
+                return Err(invalid_parameter("cannot get array length of a non-array"));
             }
-            change(&mut whole, items(args[1]), 1, &Change::Delete)?;
+            _ => return Err(invalid_parameter("cannot get array length of a scalar")),
+        },
+        F::JsonbDeleteKeys => delete_keys(parse_value(args[0])?, args[1])?,
+        F::JsonbDeleteElement => delete_element(parse_value(args[0])?, int(args[1]))?,
+        F::JsonbDeletePath => {
+            let mut whole = parse_value(args[0])?;
+            if !matches!(whole, Json::Array(_) | Json::Object(_)) {
+                return Err(invalid_parameter("cannot delete path in scalar"));
+            }
+            modify_path(&mut whole, items(args[1]), 1, &Change::Delete)?;
             Value::text(whole.to_string())
         }
         F::JsonbSet => {
-            let mut whole = read(args[0])?;
+            let mut whole = parse_value(args[0])?;
             if !matches!(whole, Json::Array(_) | Json::Object(_)) {
-                return Err(refused("cannot set path in scalar"));
+                return Err(invalid_parameter("cannot set path in scalar"));
             }
             let create = args.get(3).is_none_or(|c| c.as_bool() == Some(true));
-            let value = read(args[2])?;
-            change(
+            let value = parse_value(args[2])?;
+            modify_path(
                 &mut whole,
                 items(args[1]),
                 1,
@@ -122,7 +126,7 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             Value::text(whole.to_string())
         }
         F::JsonStripNulls(ty) => {
-            let stripped = stripped(read(args[0])?);
+            let stripped = strip_nulls(parse_value(args[0])?);
             match ty {
                 Type::Json => Value::text(compact(&stripped)),
                 _ => Value::text(stripped.to_string()),
@@ -140,24 +144,26 @@ pub fn elements(value: &Value, text: bool, binary: bool) -> Result<Vec<Value>, D
     if value.is_null() {
         return Ok(Vec::new());
     }
-    let whole = read(value)?;
+    let whole = parse_value(value)?;
     let suffix = if text { "_text" } else { "" };
     match &whole {
         Json::Array(_) => {}
-        Json::Object(_) if binary => return Err(refused("cannot extract elements from an object")),
-        _ if binary => return Err(refused("cannot extract elements from a scalar")),
+        Json::Object(_) if binary => {
+            return Err(invalid_parameter("cannot extract elements from an object"));
+        }
+        _ if binary => return Err(invalid_parameter("cannot extract elements from a scalar")),
         Json::Object(_) => {
             let message = format!("cannot call json_array_elements{suffix} on a non-array");
-            return Err(refused(message));
+            return Err(invalid_parameter(message));
         }
         _ => {
             let message = format!("cannot call json_array_elements{suffix} on a scalar");
-            return Err(refused(message));
+            return Err(invalid_parameter(message));
         }
     }
-    Ok(parts(value, &whole, binary)
+    Ok(members(value, &whole, binary)
         .into_iter()
-        .map(|(_, part)| piece(Some(part), text))
+        .map(|(_, part)| extracted_value(Some(part), text))
         .collect())
 }
 
@@ -172,7 +178,7 @@ pub fn records(value: &Value, set: bool, row: RowType) -> Result<Vec<Vec<Value>>
             false => vec![row.fields().map(|_| Value::Null).collect()],
         });
     }
-    let objects = match (read(value)?, set) {
+    let objects = match (parse_value(value)?, set) {
         (Json::Array(objects), true) => objects,
         (object @ Json::Object(_), false) => vec![object],
         _ => return Err(DbError::unsupported("this JSON as rows", None)),
@@ -209,31 +215,31 @@ pub fn each(value: &Value, text: bool, binary: bool) -> Result<Vec<Vec<Value>>, 
     if value.is_null() {
         return Ok(Vec::new());
     }
-    let whole = read(value)?;
+    let whole = parse_value(value)?;
     if !matches!(whole, Json::Object(_)) {
         let kind = if binary { "jsonb" } else { "json" };
         let suffix = if text { "_text" } else { "" };
-        let what = match whole {
+        let description = match whole {
             Json::Array(_) if !binary => "an array",
             _ if !binary => "a scalar",
             _ => "a non-object",
         };
         if !binary {
             return Err(DbError::unsupported(
-                format!("{kind}_each{suffix} of {what}"),
+                format!("{kind}_each{suffix} of {description}"),
                 None,
             ));
         }
-        return Err(refused(format!(
-            "cannot call {kind}_each{suffix} on {what}"
+        return Err(invalid_parameter(format!(
+            "cannot call {kind}_each{suffix} on {description}"
         )));
     }
-    Ok(parts(value, &whole, binary)
+    Ok(members(value, &whole, binary)
         .into_iter()
         .map(|(key, part)| {
             vec![
                 key.map_or(Value::Null, Value::text),
-                piece(Some(part), text),
+                extracted_value(Some(part), text),
             ]
         })
         .collect())
@@ -247,22 +253,24 @@ pub fn keys(value: &Value, binary: bool) -> Result<Vec<Value>, DbError> {
     if value.is_null() {
         return Ok(Vec::new());
     }
-    let whole = read(value)?;
+    let whole = parse_value(value)?;
     let kind = if binary { "jsonb" } else { "json" };
-    let what = match whole {
+    let description = match whole {
         Json::Object(_) => {
-            let parts = parts(value, &whole, binary);
+            let parts = members(value, &whole, binary);
             let keys = parts.into_iter().filter_map(|(key, _)| key);
             return Ok(keys.map(Value::text).collect());
         }
         Json::Array(_) => "an array",
         _ => "a scalar",
     };
-    Err(refused(format!("cannot call {kind}_object_keys on {what}")))
+    Err(invalid_parameter(format!(
+        "cannot call {kind}_object_keys on {description}"
+    )))
 }
 
 /// The members of an array or object in their order: that of the text for `json`.
-fn parts(value: &Value, whole: &Json, binary: bool) -> Vec<(Option<String>, String)> {
+fn members(value: &Value, whole: &Json, binary: bool) -> Vec<(Option<String>, String)> {
     match whole {
         _ if !binary => json::members(string(value))
             .unwrap_or_default()
@@ -279,21 +287,21 @@ fn parts(value: &Value, whole: &Json, binary: bool) -> Vec<(Option<String>, Stri
 }
 
 /// One step into a JSON value.
-enum Step<'a> {
+enum PathElement<'a> {
     Name(&'a str),
     Position(i64),
 }
 
 /// The text of what a step leads to. `jsonb` is printed anew, `json` cut out.
-fn descend(text: &str, ty: Type, step: &Step<'_>) -> Result<Option<String>, DbError> {
+fn descend(text: &str, ty: Type, step: &PathElement<'_>) -> Result<Option<String>, DbError> {
     if ty == Type::Json {
         let found = json::members(text).and_then(|members| match step {
-            Step::Name(name) => members
+            PathElement::Name(name) => members
                 .iter()
                 .rev()
                 .find(|(key, _)| key.as_deref() == Some(*name))
                 .map(|(_, text)| (*text).to_owned()),
-            Step::Position(at) => {
+            PathElement::Position(at) => {
                 let list: Vec<&str> = members
                     .iter()
                     .filter(|(key, _)| key.is_none())
@@ -306,16 +314,16 @@ fn descend(text: &str, ty: Type, step: &Step<'_>) -> Result<Option<String>, DbEr
         });
         return Ok(found);
     }
-    let whole = read(&Value::text(text))?;
+    let whole = parse_value(&Value::text(text))?;
     let found = match step {
-        Step::Name(name) => whole.field(name),
-        Step::Position(at) => whole.element(*at),
+        PathElement::Name(name) => whole.field(name),
+        PathElement::Position(at) => whole.element(*at),
     };
     Ok(found.map(Json::to_string))
 }
 
 /// A piece of JSON as `->` or, unquoted, as `->>` gives it.
-fn piece(text: Option<String>, as_text: bool) -> Value {
+fn extracted_value(text: Option<String>, as_text: bool) -> Value {
     let Some(text) = text else {
         return Value::Null;
     };
@@ -330,7 +338,7 @@ fn piece(text: Option<String>, as_text: bool) -> Value {
 }
 
 /// `#>` and `#>>`.
-fn along(whole: &Value, path: &Value, as_text: bool, ty: Type) -> Result<Value, DbError> {
+fn extract_path(whole: &Value, path: &Value, as_text: bool, ty: Type) -> Result<Value, DbError> {
     let mut text = string(whole).to_owned();
     for name in items(path) {
         if name.is_null() {
@@ -339,16 +347,16 @@ fn along(whole: &Value, path: &Value, as_text: bool, ty: Type) -> Result<Value, 
         let name = string(name);
         let is_array = text.trim_start().starts_with('[');
         let step = match name.trim().parse::<i64>() {
-            Ok(at) if is_array => Step::Position(at),
+            Ok(at) if is_array => PathElement::Position(at),
             Err(_) if is_array => return Ok(Value::Null),
-            _ => Step::Name(name),
+            _ => PathElement::Name(name),
         };
         match descend(&text, ty, &step)? {
             Some(inner) => text = inner,
             None => return Ok(Value::Null),
         }
     }
-    Ok(piece(Some(text), as_text))
+    Ok(extracted_value(Some(text), as_text))
 }
 
 fn concat(a: Json, b: Json) -> Json {
@@ -391,24 +399,26 @@ fn pair_name(name: &Value, pair: usize) -> Result<Json, DbError> {
     match name {
         Value::Null => {
             let argument = 2 * pair + 1;
-            Err(refused(format!("argument {argument} cannot be null")))
+            Err(invalid_parameter(format!(
+                "argument {argument} cannot be null"
+            )))
         }
         name => Ok(Json::String(string(name).to_owned())),
     }
 }
 
 /// The object of names and already converted values.
-fn json_of_pairs(args: &[&Value]) -> Result<Json, DbError> {
+fn object_from_pairs(args: &[&Value]) -> Result<Json, DbError> {
     let mut fields = Vec::with_capacity(args.len() / 2);
     for (i, pair) in args.chunks(2).enumerate() {
         if pair[0].is_null() {
             let argument = 2 * i + 1;
             let message = format!("argument {argument}: key must not be null");
-            return Err(refused(message));
+            return Err(invalid_parameter(message));
         }
         let value = match pair[1] {
             Value::Null => Json::Null,
-            value => read(value)?,
+            value => parse_value(value)?,
         };
         fields.push((string(pair[0]).to_owned(), value));
     }
@@ -424,18 +434,18 @@ fn delete_keys(whole: Json, keys: &Value) -> Result<Value, DbError> {
             &one
         }
     };
-    let gone = |name: &str| keys.iter().any(|k| k.as_str() == Some(name));
+    let is_deleted = |name: &str| keys.iter().any(|k| k.as_str() == Some(name));
     let left = match whole {
         Json::Object(fields) => {
-            Json::Object(fields.into_iter().filter(|(k, _)| !gone(k)).collect())
+            Json::Object(fields.into_iter().filter(|(k, _)| !is_deleted(k)).collect())
         }
         Json::Array(items) => Json::Array(
             items
                 .into_iter()
-                .filter(|i| !matches!(i, Json::String(s) if gone(s)))
+                .filter(|i| !matches!(i, Json::String(s) if is_deleted(s)))
                 .collect(),
         ),
-        _ => return Err(refused("cannot delete from scalar")),
+        _ => return Err(invalid_parameter("cannot delete from scalar")),
     };
     Ok(Value::text(left.to_string()))
 }
@@ -451,8 +461,10 @@ fn delete_element(whole: Json, at: i64) -> Result<Value, DbError> {
             }
             Ok(Value::text(Json::Array(items).to_string()))
         }
-        Json::Object(_) => Err(refused("cannot delete from object using integer index")),
-        _ => Err(refused("cannot delete from scalar")),
+        Json::Object(_) => Err(invalid_parameter(
+            "cannot delete from object using integer index",
+        )),
+        _ => Err(invalid_parameter("cannot delete from scalar")),
     }
 }
 
@@ -463,7 +475,7 @@ enum Change {
 }
 
 /// Changes what a path leads to, if it leads anywhere. `depth` counts its elements from 1.
-fn change(
+fn modify_path(
     whole: &mut Json,
     path: &[Value],
     depth: usize,
@@ -484,7 +496,7 @@ fn change(
                     fields.remove(i);
                 }
                 (Some(i), true, Change::Set { value, .. }) => fields[i].1 = value.clone(),
-                (Some(i), false, _) => change(&mut fields[i].1, rest, depth + 1, change_to)?,
+                (Some(i), false, _) => modify_path(&mut fields[i].1, rest, depth + 1, change_to)?,
                 (
                     None,
                     true,
@@ -514,7 +526,7 @@ fn change(
                     list.remove(i);
                 }
                 (Some(i), true, Change::Set { value, .. }) => list[i] = value.clone(),
-                (Some(i), false, _) => change(&mut list[i], rest, depth + 1, change_to)?,
+                (Some(i), false, _) => modify_path(&mut list[i], rest, depth + 1, change_to)?,
                 // Beyond the end it is appended, before the start put in front.
                 (
                     None,
@@ -536,16 +548,16 @@ fn change(
 }
 
 /// Without the fields of objects that are null.
-fn stripped(json: Json) -> Json {
+fn strip_nulls(json: Json) -> Json {
     match json {
         Json::Object(fields) => Json::Object(
             fields
                 .into_iter()
                 .filter(|(_, v)| *v != Json::Null)
-                .map(|(k, v)| (k, stripped(v)))
+                .map(|(k, v)| (k, strip_nulls(v)))
                 .collect(),
         ),
-        Json::Array(items) => Json::Array(items.into_iter().map(stripped).collect()),
+        Json::Array(items) => Json::Array(items.into_iter().map(strip_nulls).collect()),
         other => other,
     }
 }

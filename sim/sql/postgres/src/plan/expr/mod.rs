@@ -127,7 +127,7 @@ pub enum Expr {
         sides: Box<(Expr, Expr)>,
     },
     /// `GREATEST`, `LEAST`.
-    Extreme {
+    MinMax {
         /// `GREATEST`.
         greatest: bool,
         /// How they are compared.
@@ -343,13 +343,13 @@ pub enum WindowFunction {
     /// `percent_rank()`.
     PercentRank,
     /// `cume_dist()`.
-    CumulativeShare,
+    CumeDist,
     /// `ntile(n)`.
-    Tile(Box<Expr>),
+    Ntile(Box<Expr>),
     /// `lead(value, offset, default)`, and `lag` with the sign turned.
-    Shifted {
+    LeadLag {
         /// `lag`: counted backwards.
-        back: bool,
+        backward: bool,
         /// The value.
         value: Box<Expr>,
         /// How many rows away.
@@ -372,11 +372,11 @@ impl WindowFunction {
     /// The expressions that it computes for rows, those of an aggregate left out.
     pub fn arguments(&self) -> Vec<&Expr> {
         match self {
-            WindowFunction::Tile(e)
+            WindowFunction::Ntile(e)
             | WindowFunction::FirstValue(e)
             | WindowFunction::LastValue(e) => vec![&**e],
             WindowFunction::NthValue(e, n) => vec![&**e, &**n],
-            WindowFunction::Shifted {
+            WindowFunction::LeadLag {
                 value,
                 offset,
                 default,
@@ -389,11 +389,11 @@ impl WindowFunction {
     /// As [`arguments`](Self::arguments).
     pub fn arguments_mut(&mut self) -> Vec<&mut Expr> {
         match self {
-            WindowFunction::Tile(e)
+            WindowFunction::Ntile(e)
             | WindowFunction::FirstValue(e)
             | WindowFunction::LastValue(e) => vec![&mut **e],
             WindowFunction::NthValue(e, n) => vec![&mut **e, &mut **n],
-            WindowFunction::Shifted {
+            WindowFunction::LeadLag {
                 value,
                 offset,
                 default,
@@ -467,7 +467,7 @@ pub enum HostFunction {
     /// `pg_[try_]advisory_[xact_]lock[_shared]`: one `bigint`, or two `int`s (another key space).
     AdvisoryLock {
         /// `try`: returns a boolean and never waits; otherwise returns void.
-        attempt: bool,
+        try_lock: bool,
         /// `shared`.
         shared: bool,
         /// `xact`.
@@ -531,7 +531,7 @@ pub enum HostFunction {
     /// `text::regclass`: the name checked (42P01) and written as the server prints it.
     RelationByName,
     /// `to_regclass`: as `regclass`, but NULL if there is none.
-    RelationIfAny,
+    ToRegclass,
     /// `oid::regclass`: the name of a relation.
     RelationName,
     /// `regclass::oid`.
@@ -578,7 +578,7 @@ impl HostFunction {
             | HostFunction::SessionUser
             | HostFunction::CurrentSchema
             | HostFunction::RelationByName
-            | HostFunction::RelationIfAny
+            | HostFunction::ToRegclass
             | HostFunction::RelationName
             | HostFunction::RelationOid => Volatility::Stable,
             _ => Volatility::Volatile,
@@ -643,7 +643,7 @@ pub trait Host {
     ///
     /// # Errors
     /// What the function raises.
-    fn routine(
+    fn call_user_function(
         &mut self,
         routine: &Arc<Routine>,
         types: &[Type],
@@ -658,13 +658,17 @@ pub trait Host {
     ///
     /// # Errors
     /// What the query raises.
-    fn rows(&mut self, plan: &SubPlan, scope: &Scope<'_>) -> Result<Arc<[Row]>, Self::Error>;
+    fn subquery_rows(
+        &mut self,
+        plan: &SubPlan,
+        scope: &Scope<'_>,
+    ) -> Result<Arc<[Row]>, Self::Error>;
 
     /// A system column of the row that is bound to an entry of `scope`.
     ///
     /// # Errors
     /// `unsupported` where it is not modelled.
-    fn system(
+    fn read_system_column(
         &mut self,
         column: SystemColumn,
         entry: usize,

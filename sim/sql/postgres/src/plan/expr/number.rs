@@ -4,7 +4,7 @@ use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
 
 use super::Function;
-use super::function::{Arithmetic, Bits, Rounding};
+use super::function::{Arithmetic, BitOp, Rounding};
 use crate::plan::types::Type;
 use crate::plan::types::number::{
     add, checked, divide, division_by_zero, multiply, out_of_range, remainder, round_decimal,
@@ -52,14 +52,16 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
                     "zero raised to a negative power is undefined",
                 ));
             }
-            finite(a.powf(*b), a.is_finite() && b.is_finite()).map(Value::Float)
+            check_overflow(a.powf(*b), a.is_finite() && b.is_finite()).map(Value::Float)
         }
         (Function::SquareRoot, [Value::Float(a)]) if *a < 0.0 => Err(DbError::postgres(
             "2201F",
             "cannot take square root of a negative number",
         )),
         (Function::SquareRoot, [Value::Float(a)]) => Ok(Value::Float(a.sqrt())),
-        (Function::Exp, [Value::Float(a)]) => finite(a.exp(), a.is_finite()).map(Value::Float),
+        (Function::Exp, [Value::Float(a)]) => {
+            check_overflow(a.exp(), a.is_finite()).map(Value::Float)
+        }
         (Function::Ln, [Value::Float(a)]) if *a <= 0.0 => Err(DbError::postgres(
             "2201E",
             if *a == 0.0 {
@@ -69,23 +71,25 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             },
         )),
         (Function::Ln, [Value::Float(a)]) => Ok(Value::Float(a.ln())),
-        (Function::Round(how, _), [Value::Float(a)]) => Ok(Value::Float(match how {
+        (Function::Round(mode, _), [Value::Float(a)]) => Ok(Value::Float(match mode {
             Rounding::Up => a.ceil(),
             Rounding::Down => a.floor(),
             Rounding::Nearest => a.round_ties_even(),
             Rounding::Zero => a.trunc(),
         })),
-        (Function::Round(how, _), [Value::Decimal(a)]) => Ok(Value::Decimal(whole(how, a))),
-        (Function::RoundTo(how), [Value::Decimal(a), Value::Int(n)]) => {
-            Ok(Value::Decimal(round_to(how, a, *n)))
+        (Function::Round(mode, _), [Value::Decimal(a)]) => {
+            Ok(Value::Decimal(round_to_integer(mode, a)))
         }
-        (Function::WholeQuotient, [Value::Decimal(a), Value::Decimal(b)]) => {
+        (Function::RoundTo(mode), [Value::Decimal(a), Value::Int(n)]) => {
+            Ok(Value::Decimal(round_to(mode, a, *n)))
+        }
+        (Function::Div, [Value::Decimal(a), Value::Decimal(b)]) => {
             if b.is_zero() {
                 return Err(division_by_zero());
             }
             let rest = remainder(a, b)?;
             let exact = add(a, &negated(rest))?;
-            Ok(Value::Decimal(whole(
+            Ok(Value::Decimal(round_to_integer(
                 Rounding::Nearest,
                 &divide(&exact, b)?,
             )))
@@ -136,18 +140,18 @@ fn float(op: Arithmetic, a: f64, b: f64, ty: Type) -> Result<f64, DbError> {
     } else {
         result
     };
-    finite(result, a.is_finite() && b.is_finite())
+    check_overflow(result, a.is_finite() && b.is_finite())
 }
 
 /// An infinite result of finite operands is an overflow.
-fn finite(result: f64, operands_are: bool) -> Result<f64, DbError> {
-    if result.is_infinite() && operands_are {
+fn check_overflow(result: f64, operands_finite: bool) -> Result<f64, DbError> {
+    if result.is_infinite() && operands_finite {
         return Err(DbError::postgres("22003", "value out of range: overflow"));
     }
     Ok(result)
 }
 
-fn bits(op: Bits, a: i64, b: i64, ty: Type) -> i64 {
+fn bits(op: BitOp, a: i64, b: i64, ty: Type) -> i64 {
     let width = match ty {
         // Shifts of smallint are done in 32 bits.
         Type::Int2 | Type::Int4 => 32,
@@ -155,21 +159,21 @@ fn bits(op: Bits, a: i64, b: i64, ty: Type) -> i64 {
     };
     let shift = (b.rem_euclid(width)) as u32;
     match op {
-        Bits::And => a & b,
-        Bits::Or => a | b,
-        Bits::Xor => a ^ b,
-        Bits::Left => match ty {
+        BitOp::And => a & b,
+        BitOp::Or => a | b,
+        BitOp::Xor => a ^ b,
+        BitOp::Left => match ty {
             Type::Int2 => i64::from(((a as i32) << shift) as i16),
             Type::Int4 => i64::from((a as i32) << shift),
             _ => a << shift,
         },
-        Bits::Right => a >> shift,
+        BitOp::Right => a >> shift,
     }
 }
 
 /// To an integer, of scale 0.
-fn whole(how: Rounding, a: &Decimal) -> Decimal {
-    let mut result = match how {
+fn round_to_integer(mode: Rounding, a: &Decimal) -> Decimal {
+    let mut result = match mode {
         Rounding::Up => a.ceil(),
         Rounding::Down => a.floor(),
         Rounding::Nearest => round_decimal(a, 0),
@@ -183,11 +187,11 @@ fn whole(how: Rounding, a: &Decimal) -> Decimal {
     }
 }
 
-fn round_to(how: Rounding, a: &Decimal, places: i64) -> Decimal {
+fn round_to(mode: Rounding, a: &Decimal, places: i64) -> Decimal {
     if places < 0 {
         let unit = 10i128.pow((-places).min(28) as u32);
-        let mantissa = whole(Rounding::Zero, a).mantissa();
-        let half = if how == Rounding::Nearest {
+        let mantissa = round_to_integer(Rounding::Zero, a).mantissa();
+        let half = if mode == Rounding::Nearest {
             unit / 2
         } else {
             0
@@ -196,7 +200,7 @@ fn round_to(how: Rounding, a: &Decimal, places: i64) -> Decimal {
         return Decimal::try_from_i128_with_scale(rounded, 0).unwrap_or(Decimal::ZERO);
     }
     let scale = places.min(28) as u32;
-    if how == Rounding::Nearest {
+    if mode == Rounding::Nearest {
         return round_decimal(a, scale);
     }
     let mut result = a.trunc_with_scale(scale);

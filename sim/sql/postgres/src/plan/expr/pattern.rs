@@ -18,17 +18,19 @@ use super::function::string;
 pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError> {
     let (text, pattern) = (string(args[0]), string(args[1]));
     match function {
-        Function::Matches { fold } => Ok(Value::Bool(regex(pattern, fold)?.is_match(text))),
-        Function::ReplaceMatches => {
+        Function::RegexpMatch { ignore_case } => {
+            Ok(Value::Bool(regex(pattern, ignore_case)?.is_match(text)))
+        }
+        Function::RegexpReplace => {
             let options = args.get(3).map_or("", |o| string(o));
             if !is_unambiguous(pattern) || options.chars().any(|c| !matches!(c, 'g' | 'i')) {
                 return Err(DbError::unsupported("this regular expression", None));
             }
             let regex = regex(pattern, options.contains('i'))?;
-            let most = if options.contains('g') { 0 } else { 1 };
+            let limit = if options.contains('g') { 0 } else { 1 };
             let replacement = string(args[2]);
-            let replaced = regex.replacen(text, most, |found: &Captures<'_>| {
-                replacement_of(replacement, found)
+            let replaced = regex.replacen(text, limit, |found: &Captures<'_>| {
+                expand_replacement(replacement, found)
             });
             Ok(Value::text(&*replaced))
         }
@@ -36,17 +38,17 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
     }
 }
 
-fn regex(pattern: &str, fold: bool) -> Result<Regex, DbError> {
-    let refused = || DbError::unsupported("this regular expression", None);
-    if !is_common(pattern) {
-        return Err(refused());
+fn regex(pattern: &str, ignore_case: bool) -> Result<Regex, DbError> {
+    let unsupported_pattern = || DbError::unsupported("this regular expression", None);
+    if !is_portable(pattern) {
+        return Err(unsupported_pattern());
     }
     // `.` matches a newline, `^` and `$` only at the ends, as without options in PostgreSQL.
     let built = RegexBuilder::new(pattern)
         .dot_matches_new_line(true)
-        .case_insensitive(fold)
+        .case_insensitive(ignore_case)
         .build();
-    built.map_err(|_| refused())
+    built.map_err(|_| unsupported_pattern())
 }
 
 /// Whether the first match is the longest one too: no alternatives, no repeated groups, nothing that
@@ -61,7 +63,7 @@ fn is_unambiguous(pattern: &str) -> bool {
 }
 
 /// The replacement for a match: `\1` to `\9` are its groups, `\&` is all of it.
-fn replacement_of(replacement: &str, found: &Captures<'_>) -> String {
+fn expand_replacement(replacement: &str, found: &Captures<'_>) -> String {
     let mut out = String::new();
     let mut rest = replacement.chars();
     while let Some(c) = rest.next() {
@@ -83,7 +85,7 @@ fn replacement_of(replacement: &str, found: &Captures<'_>) -> String {
 
 /// Whether both engines read a pattern alike: no constraint escapes, back references, look-around or
 /// embedded options, and only the class escapes that both have.
-fn is_common(pattern: &str) -> bool {
+fn is_portable(pattern: &str) -> bool {
     if pattern.starts_with("***") {
         return false;
     }
@@ -135,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_engines_read_differently_is_refused() {
+    fn non_portable_patterns_are_rejected() {
         for pattern in [
             "^a.*b$",
             r"\d+\.x",
@@ -143,12 +145,12 @@ mod tests {
             "[[:alpha:]]",
             "(?:a|b)+?",
         ] {
-            assert!(is_common(pattern), "{pattern}");
+            assert!(is_portable(pattern), "{pattern}");
         }
         for pattern in [
             r"\mword", r"(a)\1", "(?=a)", "(?i)a", "***=a", "a**", "[[=a=]]", r"[\d]",
         ] {
-            assert!(!is_common(pattern), "{pattern}");
+            assert!(!is_portable(pattern), "{pattern}");
         }
     }
 }

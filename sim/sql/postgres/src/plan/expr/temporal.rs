@@ -15,7 +15,7 @@ use crate::plan::types::datetime::{
 const SECOND: i64 = 1_000_000;
 
 /// Microseconds of an instant, whichever type holds it.
-fn instant(value: &Value) -> i64 {
+fn timestamp_micros(value: &Value) -> i64 {
     match value {
         Value::Timestamp(t) | Value::TimestampTz(t) => *t,
         Value::Date(d) => i64::from(*d) * DAY,
@@ -24,14 +24,14 @@ fn instant(value: &Value) -> i64 {
 }
 
 /// An instant in the type of `like`.
-fn same_kind(like: &Value, t: i64) -> Value {
+fn timestamp_like(like: &Value, t: i64) -> Value {
     match like {
         Value::Timestamp(_) => Value::Timestamp(t),
         _ => Value::TimestampTz(t),
     }
 }
 
-fn span(value: &Value) -> (i32, i32, i64) {
+fn interval_parts(value: &Value) -> (i32, i32, i64) {
     match value {
         Value::Interval {
             months,
@@ -54,7 +54,7 @@ fn overflow() -> DbError {
     DbError::postgres("22008", "interval out of range")
 }
 
-fn minus((m, d, u): (i32, i32, i64)) -> Result<(i32, i32, i64), DbError> {
+fn negate_interval((m, d, u): (i32, i32, i64)) -> Result<(i32, i32, i64), DbError> {
     m.checked_neg()
         .zip(d.checked_neg())
         .zip(u.checked_neg())
@@ -62,7 +62,7 @@ fn minus((m, d, u): (i32, i32, i64)) -> Result<(i32, i32, i64), DbError> {
         .ok_or_else(overflow)
 }
 
-fn sum(a: (i32, i32, i64), b: (i32, i32, i64)) -> Result<Value, DbError> {
+fn add_intervals(a: (i32, i32, i64), b: (i32, i32, i64)) -> Result<Value, DbError> {
     a.0.checked_add(b.0)
         .zip(a.1.checked_add(b.1))
         .zip(a.2.checked_add(b.2))
@@ -72,18 +72,18 @@ fn sum(a: (i32, i32, i64), b: (i32, i32, i64)) -> Result<Value, DbError> {
 
 /// Whether the function only compares instants and moves them by spans; anything else depends on what time
 /// it is.
-fn moves_with_time(function: Function, args: &[&Value]) -> bool {
+fn is_shift_invariant(function: Function, args: &[&Value]) -> bool {
     use Function as F;
     // Days and times of day stay as they are when time goes on: they come from no instant.
-    let is_instant = |v: &&Value| matches!(v, Value::Timestamp(_) | Value::TimestampTz(_));
-    let has_day = args.iter().any(|v| matches!(v, Value::Date(_)));
+    let is_timestamp = |v: &&Value| matches!(v, Value::Timestamp(_) | Value::TimestampTz(_));
+    let has_date = args.iter().any(|v| matches!(v, Value::Date(_)));
     match function {
         F::TimestampPlusInterval | F::TimestampMinusInterval | F::TimestampMinusTimestamp => {
-            !has_day
+            !has_date
         }
         F::AtTimeZone | F::IsFinite => true,
         F::DatePlusTime | F::ToTimestamp => false,
-        _ => !args.iter().any(is_instant),
+        _ => !args.iter().any(is_timestamp),
     }
 }
 
@@ -93,16 +93,19 @@ fn moves_with_time(function: Function, args: &[&Value]) -> bool {
 /// 22008, 22023.
 pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError> {
     use Function as F;
-    if !moves_with_time(function, args) {
-        clock::see();
+    if !is_shift_invariant(function, args) {
+        clock::mark_observed();
     }
     Ok(match (function, args) {
-        (F::TimestampPlusInterval, [t, i]) => same_kind(t, add_interval(instant(t), span(i))?),
-        (F::TimestampMinusInterval, [t, i]) => {
-            same_kind(t, add_interval(instant(t), minus(span(i))?)?)
+        (F::TimestampPlusInterval, [t, i]) => {
+            timestamp_like(t, add_interval(timestamp_micros(t), interval_parts(i))?)
         }
+        (F::TimestampMinusInterval, [t, i]) => timestamp_like(
+            t,
+            add_interval(timestamp_micros(t), negate_interval(interval_parts(i))?)?,
+        ),
         (F::TimestampMinusTimestamp, [a, b]) => {
-            let (a, b) = (instant(a), instant(b));
+            let (a, b) = (timestamp_micros(a), timestamp_micros(b));
             if [a, b].iter().any(|t| *t == INFINITY || *t == i64::MIN) {
                 return Err(DbError::postgres(
                     "22008",
@@ -111,25 +114,33 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             }
             difference(a, b)
         }
-        (F::IntervalArithmetic(Arithmetic::Add), [a, b]) => sum(span(a), span(b))?,
-        (F::IntervalArithmetic(_), [a, b]) => sum(span(a), minus(span(b))?)?,
-        (F::IntervalNegate, [a]) => interval(minus(span(a))?),
-        (F::IntervalTimes, [a, Value::Float(x)]) => scale_interval(span(a), *x)?,
+        (F::IntervalArithmetic(Arithmetic::Add), [a, b]) => {
+            add_intervals(interval_parts(a), interval_parts(b))?
+        }
+        (F::IntervalArithmetic(_), [a, b]) => {
+            add_intervals(interval_parts(a), negate_interval(interval_parts(b))?)?
+        }
+        (F::IntervalNegate, [a]) => interval(negate_interval(interval_parts(a))?),
+        (F::IntervalTimes, [a, Value::Float(x)]) => scale_interval(interval_parts(a), *x)?,
         (F::IntervalDivide, [_, Value::Float(x)]) if *x == 0.0 => {
             return Err(DbError::postgres("22012", "division by zero"));
         }
-        (F::IntervalDivide, [a, Value::Float(x)]) => scale_interval(span(a), 1.0 / x)?,
+        (F::IntervalDivide, [a, Value::Float(x)]) => scale_interval(interval_parts(a), 1.0 / x)?,
         (F::DatePlusDays, [Value::Date(d), Value::Int(n)]) => date(i64::from(*d) + n)?,
         (F::DateMinusDays, [Value::Date(d), Value::Int(n)]) => date(i64::from(*d) - n)?,
         (F::DateMinusDate, [Value::Date(a), Value::Date(b)]) => {
             Value::Int(i64::from(*a) - i64::from(*b))
         }
-        (F::DatePlusTime, [d, Value::Time(t)]) => Value::Timestamp(instant(d) + t),
-        (F::TimePlusInterval, [Value::Time(t), i]) => Value::Time((t + span(i).2).rem_euclid(DAY)),
-        (F::TimeMinusInterval, [Value::Time(t), i]) => Value::Time((t - span(i).2).rem_euclid(DAY)),
+        (F::DatePlusTime, [d, Value::Time(t)]) => Value::Timestamp(timestamp_micros(d) + t),
+        (F::TimePlusInterval, [Value::Time(t), i]) => {
+            Value::Time((t + interval_parts(i).2).rem_euclid(DAY))
+        }
+        (F::TimeMinusInterval, [Value::Time(t), i]) => {
+            Value::Time((t - interval_parts(i).2).rem_euclid(DAY))
+        }
         (F::TimeMinusTime, [Value::Time(a), Value::Time(b)]) => interval((0, 0, a - b)),
         (F::Truncate(ty), [Value::Text(field), t]) => {
-            same_kind(t, truncate(field, instant(t), ty)?)
+            timestamp_like(t, truncate(field, timestamp_micros(t), ty)?)
         }
         (F::Extract(ty), [Value::Text(field), v]) => Value::Decimal(extract(field, v, ty)?),
         (F::DatePart(ty), [Value::Text(field), v]) => {
@@ -143,16 +154,16 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             let offset = datetime::zone_offset(zone)? * SECOND;
             match t {
                 Value::TimestampTz(t) => Value::Timestamp(t + offset),
-                other => Value::TimestampTz(instant(other) - offset),
+                other => Value::TimestampTz(timestamp_micros(other) - offset),
             }
         }
         (F::IsFinite, [Value::Interval { .. }]) => Value::Bool(true),
         (F::IsFinite, [v]) => Value::Bool(match v {
             Value::Date(d) => *d != i32::MAX && *d != i32::MIN,
-            other => instant(other) != INFINITY && instant(other) != i64::MIN,
+            other => timestamp_micros(other) != INFINITY && timestamp_micros(other) != i64::MIN,
         }),
         (F::JustifyInterval, [a]) => {
-            let (m, d, u) = span(a);
+            let (m, d, u) = interval_parts(a);
             let days = i64::from(d) + u / DAY;
             let months = i64::from(m) + days / 30;
             interval((months as i32, (days % 30) as i32, u % DAY))
@@ -234,11 +245,11 @@ fn extract(field: &str, value: &Value, ty: Type) -> Result<Decimal, DbError> {
         return extract_interval(&lower, (*months, *days, *micros)).ok_or_else(unknown);
     }
     if let Value::Time(t) = value {
-        return extract_clock(&lower, *t)
+        return extract_time_field(&lower, *t)
             .or_else(|| (lower == "epoch").then(|| scaled(*t, 6)))
             .ok_or_else(unknown);
     }
-    let t = instant(value);
+    let t = timestamp_micros(value);
     if t == INFINITY || t == i64::MIN {
         return Err(DbError::unsupported("extract from infinity", None));
     }
@@ -271,11 +282,11 @@ fn extract(field: &str, value: &Value, ty: Type) -> Result<Decimal, DbError> {
         }
         "timezone" | "timezone_hour" | "timezone_minute" if ty == Type::TimestampTz => whole(0),
         _ if is_date => return Err(unknown()),
-        other => extract_clock(other, t.rem_euclid(DAY)).ok_or_else(unknown)?,
+        other => extract_time_field(other, t.rem_euclid(DAY)).ok_or_else(unknown)?,
     })
 }
 
-fn extract_clock(field: &str, t: i64) -> Option<Decimal> {
+fn extract_time_field(field: &str, t: i64) -> Option<Decimal> {
     Some(match field {
         "hour" => Decimal::from(t / (3600 * SECOND)),
         "minute" => Decimal::from(t / (60 * SECOND) % 60),

@@ -4,7 +4,7 @@ use base64::engine::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rowlock_model::{DbError, Value};
 
-use super::function::End;
+use super::function::Side;
 use crate::plan::types::Type;
 use crate::plan::types::input;
 
@@ -42,7 +42,7 @@ pub(super) fn right(s: &str, n: i64) -> String {
 }
 
 /// `lpad`, `rpad`; text that is too long is cut at its end.
-pub(super) fn pad(s: &str, length: i64, fill: &str, end: End) -> String {
+pub(super) fn pad(s: &str, length: i64, fill: &str, end: Side) -> String {
     let length = length.max(0) as usize;
     let count = s.chars().count();
     if count >= length || fill.is_empty() {
@@ -50,18 +50,18 @@ pub(super) fn pad(s: &str, length: i64, fill: &str, end: End) -> String {
     }
     let padding: String = fill.chars().cycle().take(length - count).collect();
     match end {
-        End::Start => padding + s,
+        Side::Start => padding + s,
         _ => s.to_owned() + &padding,
     }
 }
 
 /// `btrim`, `ltrim`, `rtrim`.
-pub(super) fn trim(s: &str, set: &str, end: End) -> String {
+pub(super) fn trim(s: &str, set: &str, end: Side) -> String {
     let within = |c: char| set.contains(c);
     match end {
-        End::Start => s.trim_start_matches(within),
-        End::End => s.trim_end_matches(within),
-        End::Both => s.trim_matches(within),
+        Side::Start => s.trim_start_matches(within),
+        Side::End => s.trim_end_matches(within),
+        Side::Both => s.trim_matches(within),
     }
     .to_owned()
 }
@@ -153,7 +153,7 @@ pub(super) fn format(args: &[&Value]) -> Result<Value, DbError> {
     let Some(pattern) = args[0].as_str() else {
         return Ok(Value::Null);
     };
-    let few = || DbError::postgres("22023", "too few arguments for format()");
+    let too_few_arguments = || DbError::postgres("22023", "too few arguments for format()");
     let mut out = String::new();
     let mut next = 1;
     let mut chars = pattern.chars().peekable();
@@ -170,7 +170,7 @@ pub(super) fn format(args: &[&Value]) -> Result<Value, DbError> {
             .next()
             .ok_or_else(|| DbError::postgres("22023", "unterminated format() type specifier"))?;
         let kind = if kind == '$' {
-            next = number.parse().map_err(|_| few())?;
+            next = number.parse().map_err(|_| too_few_arguments())?;
             chars.next().unwrap_or('s')
         } else if number.is_empty() {
             kind
@@ -181,7 +181,7 @@ pub(super) fn format(args: &[&Value]) -> Result<Value, DbError> {
             out.push('%');
             continue;
         }
-        let arg = args.get(next).ok_or_else(few)?;
+        let arg = args.get(next).ok_or_else(too_few_arguments)?;
         next += 1;
         match (kind, arg.as_str()) {
             ('s', text) => out.push_str(text.unwrap_or("")),
@@ -206,7 +206,12 @@ pub(super) fn format(args: &[&Value]) -> Result<Value, DbError> {
 }
 
 /// `LIKE`.
-pub(super) fn like(s: &str, pattern: &str, escape: &str, fold: bool) -> Result<bool, DbError> {
+pub(super) fn like(
+    s: &str,
+    pattern: &str,
+    escape: &str,
+    ignore_case: bool,
+) -> Result<bool, DbError> {
     let mut escapes = escape.chars();
     let escape = escapes.next();
     if escapes.next().is_some() {
@@ -214,7 +219,7 @@ pub(super) fn like(s: &str, pattern: &str, escape: &str, fold: bool) -> Result<b
             .with_detail("Escape string must be empty or one character."));
     }
     let lower = |s: &str| {
-        if fold {
+        if ignore_case {
             s.to_lowercase().chars().collect()
         } else {
             s.chars().collect::<Vec<char>>()
@@ -310,7 +315,7 @@ pub(super) fn decode(text: &str, encoding: &str) -> Result<Vec<u8>, DbError> {
 /// Base 64 as PostgreSQL reads it: blanks do not count, and after the first `=` every group of four
 /// digits gives as few bytes as the one that was filled up (`encode.c`, observed).
 fn from_base64(text: &str) -> Result<Vec<u8>, DbError> {
-    let wrong = |message: String| DbError::postgres("22023", message);
+    let invalid = |message: String| DbError::postgres("22023", message);
     let mut out = Vec::new();
     let mut group = Vec::with_capacity(4);
     let mut bytes = 3;
@@ -324,13 +329,13 @@ fn from_base64(text: &str) -> Result<Vec<u8>, DbError> {
             }
             '=' => {
                 let message = "unexpected \"=\" while decoding base64 sequence";
-                return Err(wrong(message.to_owned()));
+                return Err(invalid(message.to_owned()));
             }
             'A'..='Z' | 'a'..='z' | '0'..='9' | '+' | '/' => c as u8,
             _ => {
                 let message =
                     format!("invalid symbol \"{c}\" found while decoding base64 sequence");
-                return Err(wrong(message));
+                return Err(invalid(message));
             }
         };
         group.push(digit);
@@ -342,6 +347,6 @@ fn from_base64(text: &str) -> Result<Vec<u8>, DbError> {
     }
     match group.is_empty() {
         true => Ok(out),
-        false => Err(wrong("invalid base64 end sequence".to_owned())),
+        false => Err(invalid("invalid base64 end sequence".to_owned())),
     }
 }

@@ -51,7 +51,7 @@ pub fn fit(bits: &str, length: usize, explicit: bool) -> Result<String, DbError>
 ///
 /// # Errors
 /// 22003 for more bits than the type has.
-pub fn number(bits: &str, ty: Type) -> Result<Value, DbError> {
+pub fn to_integer(bits: &str, ty: Type) -> Result<Value, DbError> {
     let width = if ty == Type::Int4 { 32 } else { 64 };
     if bits.len() > width {
         let message = format!("{} out of range", ty.name());
@@ -65,7 +65,7 @@ pub fn number(bits: &str, ty: Type) -> Result<Value, DbError> {
 }
 
 /// The last bits of a number.
-pub fn of_number(value: i64, length: u32) -> String {
+pub fn from_integer(value: i64, length: u32) -> String {
     let bit = |place: u32| value >> place.min(63) & 1 == 1;
     let places = (0..length).rev();
     places
@@ -130,14 +130,14 @@ mod tests {
 
     /// Answers of PostgreSQL 15.
     #[test]
-    fn hexadecimal_digits_of_a_hash_become_a_key() {
+    fn hex_hash_prefix_casts_to_integer() {
         let bits = parse("x900150983cd24fb0").unwrap();
         let key = fit(&bits, 64, true).unwrap();
         assert_eq!(
-            number(&key, Type::Int8),
+            to_integer(&key, Type::Int8),
             Ok(Value::Int(-8070080442485551184))
         );
         let key = fit(&bits, 32, true).unwrap();
-        assert_eq!(number(&key, Type::Int4), Ok(Value::Int(-1878962024)));
+        assert_eq!(to_integer(&key, Type::Int4), Ok(Value::Int(-1878962024)));
     }
 }

@@ -84,7 +84,7 @@ pub fn is_preferred(ty: Type) -> bool {
 
 /// Whether values pass from one type to the other unchanged (no function of the source type is
 /// hidden by it): `varchar` to `text`.
-pub fn is_binary(from: Type, to: Type) -> bool {
+pub fn is_binary_coercible(from: Type, to: Type) -> bool {
     from == to
         || matches!(
             (from, to),

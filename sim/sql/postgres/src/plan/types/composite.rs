@@ -9,29 +9,29 @@ use super::{Type, input, output};
 
 /// The name and the fields of a row type.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Shape {
+struct RowDescriptor {
     name: String,
     fields: Vec<(String, Type)>,
 }
 
 /// The type of rows with certain fields. Each is kept once for the whole program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct RowType(&'static Shape);
+pub struct RowType(&'static RowDescriptor);
 
 impl RowType {
     /// The type of this name (`record` if it has none) with these fields.
-    pub fn of<'a>(name: &str, fields: impl Iterator<Item = (&'a str, Type)>) -> RowType {
-        static KEPT: Mutex<Vec<&'static Shape>> = Mutex::new(Vec::new());
-        let shape = Shape {
+    pub fn new<'a>(name: &str, fields: impl Iterator<Item = (&'a str, Type)>) -> RowType {
+        static KEPT: Mutex<Vec<&'static RowDescriptor>> = Mutex::new(Vec::new());
+        let descriptor = RowDescriptor {
             name: name.to_owned(),
             fields: fields.map(|(name, ty)| (name.to_owned(), ty)).collect(),
         };
-        let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = kept.iter().find(|known| ***known == shape) {
+        let mut interned = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = interned.iter().find(|known| ***known == descriptor) {
             return RowType(known);
         }
-        let new: &'static Shape = Box::leak(Box::new(shape));
-        kept.push(new);
+        let new: &'static RowDescriptor = Box::leak(Box::new(descriptor));
+        interned.push(new);
         RowType(new)
     }
 
@@ -65,14 +65,14 @@ impl RowType {
         }
         let mut values = Vec::with_capacity(count);
         for (part, (_, ty)) in parts.iter().zip(self.fields()) {
-            values.push((value(part.as_deref(), ty)?, ty));
+            values.push((parse_field(part.as_deref(), ty)?, ty));
         }
         Ok(Value::text(output::record(&values)))
     }
 }
 
 /// A field of a row: `None` is NULL.
-fn value(part: Option<&str>, ty: Type) -> Result<Value, DbError> {
+fn parse_field(part: Option<&str>, ty: Type) -> Result<Value, DbError> {
     match (part, ty) {
         (None, _) => Ok(Value::Null),
         (Some(text), Type::Enum(_) | Type::RegClass | Type::Void) => Ok(Value::text(text)),
@@ -86,7 +86,7 @@ fn value(part: Option<&str>, ty: Type) -> Result<Value, DbError> {
 /// What the type of the field raises.
 pub fn field(row: &str, at: usize, ty: Type) -> Result<Value, DbError> {
     let parts = split(row).unwrap_or_default();
-    value(parts.get(at).and_then(|part| part.as_deref()), ty)
+    parse_field(parts.get(at).and_then(|part| part.as_deref()), ty)
 }
 
 /// Whether all fields of a row are NULL, or with `not_null` whether none is.
@@ -127,9 +127,9 @@ mod tests {
 
     /// As PostgreSQL 15 reads and prints them.
     #[test]
-    fn rows_are_read_as_the_server_does() {
+    fn record_input_matches_server() {
         let fields = [("a", Type::Int4), ("b", Type::Text), ("c", Type::Text)];
-        let ty = RowType::of("r", fields.into_iter());
+        let ty = RowType::new("r", fields.into_iter());
         for (text, printed) in [
             ("(1,x,)", "(1,x,)"),
             (r#"( 2 ,"a ""b"", c","")"#, r#"(2,"a ""b"", c","")"#),

@@ -29,17 +29,17 @@ pub struct Conversion<'a> {
 ///
 /// # Errors
 /// What the server raises for a value that does not fit.
-pub fn convert(value: &Value, how: Conversion<'_>) -> Result<Value, DbError> {
+pub fn convert(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbError> {
     if value.is_null() {
         return Ok(Value::Null);
     }
-    let converted = if how.from == how.to {
+    let converted = if conversion.from == conversion.to {
         value.clone()
     } else {
-        change_type(value, how)?
+        change_type(value, conversion)?
     };
-    match how.modifier {
-        Some(modifier) => apply_modifier(converted, how.to, modifier, how.explicit),
+    match conversion.modifier {
+        Some(modifier) => apply_modifier(converted, conversion.to, modifier, conversion.explicit),
         None => Ok(converted),
     }
 }
@@ -48,17 +48,17 @@ fn is_text(ty: Type) -> bool {
     coerce::category(ty) == coerce::Category::String || ty == Type::Unknown
 }
 
-fn change_type(value: &Value, how: Conversion<'_>) -> Result<Value, DbError> {
-    let (from, to) = (how.from, how.to);
+fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbError> {
+    let (from, to) = (conversion.from, conversion.to);
     Ok(match (value, to) {
-        (Value::Text(s), _) if is_text(from) && !is_text(to) => from_text(s, how)?,
+        (Value::Text(s), _) if is_text(from) && !is_text(to) => from_text(s, conversion)?,
         (Value::Text(s), Type::Text | Type::Varchar | Type::Name) if from == Type::Char => {
             Value::text(s.trim_end_matches(' '))
         }
         (Value::Text(s), Type::Row(row)) => row.parse(s)?,
         (Value::Text(s), Type::Jsonb) => input::parse(s, Type::Jsonb)?,
         (Value::Bool(b), _) if is_text(to) => Value::text(if *b { "true" } else { "false" }),
-        (Value::Text(s), Type::Int4 | Type::Int8) if from == Type::Bit => bits::number(s, to)?,
+        (Value::Text(s), Type::Int4 | Type::Int8) if from == Type::Bit => bits::to_integer(s, to)?,
         (Value::Text(_), _) => value.clone(),
         (_, _) if is_text(to) => Value::text(output::text(value, from)),
         (
@@ -77,11 +77,11 @@ fn change_type(value: &Value, how: Conversion<'_>) -> Result<Value, DbError> {
         (Value::Int(i), Type::Float8) => Value::Float(*i as f64),
         (Value::Int(i), Type::Numeric) => Value::Decimal(Decimal::from(*i)),
         (Value::Int(i), Type::Bit) => {
-            let length = match how.modifier {
+            let length = match conversion.modifier {
                 Some(Modifier::Length(length)) => length,
                 _ => 1,
             };
-            Value::text(bits::of_number(*i, length))
+            Value::text(bits::from_integer(*i, length))
         }
         (Value::Int(i), Type::Bool) => Value::Bool(*i != 0),
         (Value::Bool(b), Type::Int4) => Value::Int(i64::from(*b)),
@@ -95,20 +95,20 @@ fn change_type(value: &Value, how: Conversion<'_>) -> Result<Value, DbError> {
         (Value::Float(x), Type::Float4) => Value::Float(f64::from(*x as f32)),
         (Value::Float(x), Type::Float8) => Value::Float(*x),
         (Value::Float(x), Type::Numeric) => Value::Decimal(number::float_to_decimal(*x)?),
-        (Value::Date(d), Type::Timestamp) => Value::Timestamp(day_instant(*d)),
-        (Value::Date(d), Type::TimestampTz) => Value::TimestampTz(day_instant(*d)),
+        (Value::Date(d), Type::Timestamp) => Value::Timestamp(date_to_timestamp(*d)),
+        (Value::Date(d), Type::TimestampTz) => Value::TimestampTz(date_to_timestamp(*d)),
         (Value::Timestamp(t), Type::TimestampTz) => Value::TimestampTz(*t),
         (Value::TimestampTz(t), Type::Timestamp) => Value::Timestamp(*t),
         (Value::Timestamp(t) | Value::TimestampTz(t), Type::Date) => Value::Date(match *t {
             datetime::INFINITY => i32::MAX,
             i64::MIN => i32::MIN,
             t => {
-                clock::see();
+                clock::mark_observed();
                 t.div_euclid(datetime::DAY) as i32
             }
         }),
         (Value::Timestamp(t) | Value::TimestampTz(t), Type::Time) => {
-            clock::see();
+            clock::mark_observed();
             Value::Time(t.rem_euclid(datetime::DAY))
         }
         (Value::Time(t), Type::Interval) => Value::Interval {
@@ -127,7 +127,7 @@ fn change_type(value: &Value, how: Conversion<'_>) -> Result<Value, DbError> {
             let each = Conversion {
                 from: source,
                 to: *target,
-                ..how
+                ..conversion
             };
             let converted: Result<Vec<Value>, DbError> = items
                 .iter()
@@ -152,24 +152,30 @@ fn change_type(value: &Value, how: Conversion<'_>) -> Result<Value, DbError> {
     })
 }
 
-fn day_instant(day: i32) -> i64 {
+fn date_to_timestamp(day: i32) -> i64 {
     match day {
         i32::MAX => datetime::INFINITY,
         i32::MIN => i64::MIN,
         day => {
-            clock::see();
+            clock::mark_observed();
             i64::from(day) * datetime::DAY
         }
     }
 }
 
-fn from_text(s: &Arc<str>, how: Conversion<'_>) -> Result<Value, DbError> {
-    if let (Some(_), Type::Array(_)) = (how.labels, how.to) {
+fn from_text(s: &Arc<str>, conversion: Conversion<'_>) -> Result<Value, DbError> {
+    if let (Some(_), Type::Array(_)) = (conversion.labels, conversion.to) {
         let texts = Type::Array(&Type::Text);
         let items = input::parse(s, texts)?;
-        return change_type(&items, Conversion { from: texts, ..how });
+        return change_type(
+            &items,
+            Conversion {
+                from: texts,
+                ..conversion
+            },
+        );
     }
-    if let Some(labels) = how.labels {
+    if let Some(labels) = conversion.labels {
         return if labels.labels.iter().any(|l| **l == **s) {
             Ok(Value::Text(s.clone()))
         } else {
@@ -179,7 +185,7 @@ fn from_text(s: &Arc<str>, how: Conversion<'_>) -> Result<Value, DbError> {
             ))
         };
     }
-    input::parse(s, how.to)
+    input::parse(s, conversion.to)
 }
 
 /// Applies a declared length, precision or fraction.
@@ -207,8 +213,8 @@ fn apply_modifier(
         (Value::Decimal(d), Modifier::Decimal { precision, scale }) => {
             Value::Decimal(fit_decimal(&d, precision, scale)?)
         }
-        (Value::Timestamp(t), Modifier::Fraction(n)) => Value::Timestamp(fit_instant(t, n)),
-        (Value::TimestampTz(t), Modifier::Fraction(n)) => Value::TimestampTz(fit_instant(t, n)),
+        (Value::Timestamp(t), Modifier::Fraction(n)) => Value::Timestamp(fit_timestamp(t, n)),
+        (Value::TimestampTz(t), Modifier::Fraction(n)) => Value::TimestampTz(fit_timestamp(t, n)),
         (Value::Time(t), Modifier::Fraction(n)) => Value::Time(fit_fraction(t, n)),
         (
             Value::Interval {
@@ -258,9 +264,9 @@ fn fit_decimal(d: &Decimal, precision: u32, scale: u32) -> Result<Decimal, DbErr
 }
 
 /// An instant as [`fit_fraction`] has it; which way it is rounded follows from what time it is.
-fn fit_instant(micros: i64, digits: u32) -> i64 {
+fn fit_timestamp(micros: i64, digits: u32) -> i64 {
     if digits < 6 {
-        clock::see();
+        clock::mark_observed();
     }
     fit_fraction(micros, digits)
 }

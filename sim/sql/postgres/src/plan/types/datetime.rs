@@ -43,11 +43,11 @@ struct Parts {
 pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
     let trimmed = text.trim();
     let lower = trimmed.to_ascii_lowercase();
-    if let Some(value) = parse_word(&lower, ty)? {
+    if let Some(value) = parse_special_value(&lower, ty)? {
         return Ok(value);
     }
     if matches!(ty, Type::Timestamp | Type::TimestampTz) {
-        clock::see();
+        clock::mark_observed();
     }
     let parts = parse_parts(&lower, text, ty)?;
     let day = |p: &Parts| p.day.ok_or_else(|| invalid(ty, text));
@@ -61,10 +61,10 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
     })
 }
 
-fn parse_word(lower: &str, ty: Type) -> Result<Option<Value>, DbError> {
-    let instant = match lower {
+fn parse_special_value(lower: &str, ty: Type) -> Result<Option<Value>, DbError> {
+    let timestamp = match lower {
         "epoch" => {
-            clock::see();
+            clock::mark_observed();
             0
         }
         "infinity" => INFINITY,
@@ -78,10 +78,10 @@ fn parse_word(lower: &str, ty: Type) -> Result<Option<Value>, DbError> {
         _ => return Ok(None),
     };
     Ok(match ty {
-        Type::Timestamp => Some(Value::Timestamp(instant)),
-        Type::TimestampTz => Some(Value::TimestampTz(instant)),
-        Type::Date if instant == 0 => Some(Value::Date(0)),
-        Type::Date => Some(Value::Date(if instant > 0 { i32::MAX } else { i32::MIN })),
+        Type::Timestamp => Some(Value::Timestamp(timestamp)),
+        Type::TimestampTz => Some(Value::TimestampTz(timestamp)),
+        Type::Date if timestamp == 0 => Some(Value::Date(0)),
+        Type::Date => Some(Value::Date(if timestamp > 0 { i32::MAX } else { i32::MIN })),
         _ => None,
     })
 }
@@ -229,13 +229,13 @@ fn unit(name: &str) -> Option<(i64, i64, i64)> {
 
 /// An interval under construction.
 #[derive(Default)]
-struct Sum {
+struct IntervalBuilder {
     months: i64,
     days: i64,
     micros: i64,
 }
 
-impl Sum {
+impl IntervalBuilder {
     /// Adds `number` of a unit; fractions of months spill into days (30 a month), fractions of days
     /// into time.
     fn add(&mut self, number: f64, (months, days, micros): (i64, i64, i64)) {
@@ -288,7 +288,7 @@ pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
         return Err(DbError::unsupported("intervals in ISO 8601 form", None));
     }
     let bad = || invalid(Type::Interval, text);
-    let mut sum = Sum::default();
+    let mut sum = IntervalBuilder::default();
     let mut words = split_interval(&lower).ok_or_else(bad)?;
     let ago = words.last().is_some_and(|w| w == "ago");
     if ago {
@@ -303,7 +303,7 @@ pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
         if word == "@" {
             i += 1;
         } else if word.contains(':') {
-            sum.micros += interval_clock(word).ok_or_else(bad)?;
+            sum.micros += parse_interval_time(word).ok_or_else(bad)?;
             i += 1;
         } else {
             let number: f64 = word.parse().map_err(|_| bad())?;
@@ -327,7 +327,7 @@ pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
         }
     }
     if ago {
-        sum = Sum {
+        sum = IntervalBuilder {
             months: -sum.months,
             days: -sum.days,
             micros: -sum.micros,
@@ -344,11 +344,11 @@ fn split_interval(s: &str) -> Option<Vec<String>> {
         for c in part.chars() {
             let number = c.is_ascii_digit() || matches!(c, '.' | ':' | '+' | '-');
             let before = word.chars().last();
-            let turns = match before {
+            let at_boundary = match before {
                 Some(b) => b.is_ascii_alphabetic() == number,
                 None => false,
             };
-            if turns {
+            if at_boundary {
                 words.push(std::mem::take(&mut word));
             }
             if !number && !c.is_ascii_alphabetic() && c != '@' {
@@ -362,7 +362,7 @@ fn split_interval(s: &str) -> Option<Vec<String>> {
 }
 
 /// `[-]hh:mm[:ss[.f]]` in an interval: microseconds.
-fn interval_clock(word: &str) -> Option<i64> {
+fn parse_interval_time(word: &str) -> Option<i64> {
     let (sign, rest) = match word.strip_prefix('-') {
         Some(rest) => (-1, rest),
         None => (1, word.strip_prefix('+').unwrap_or(word)),
@@ -394,15 +394,18 @@ fn interval_clock(word: &str) -> Option<i64> {
 ///
 /// # Errors
 /// 22008.
-pub fn add_interval(instant: i64, (months, days, micros): (i32, i32, i64)) -> Result<i64, DbError> {
-    if instant == INFINITY || instant == i64::MIN {
-        return Ok(instant);
+pub fn add_interval(
+    timestamp: i64,
+    (months, days, micros): (i32, i32, i64),
+) -> Result<i64, DbError> {
+    if timestamp == INFINITY || timestamp == i64::MIN {
+        return Ok(timestamp);
     }
-    let over = || DbError::postgres("22008", "timestamp out of range");
-    let mut result = instant;
+    let overflow = || DbError::postgres("22008", "timestamp out of range");
+    let mut result = timestamp;
     if months != 0 {
         // Months have different lengths.
-        clock::see();
+        clock::mark_observed();
         let (y, m, d) = civil::from_days(result.div_euclid(DAY));
         let index = y * 12 + i64::from(m) - 1 + i64::from(months);
         let (year, month) = (index.div_euclid(12), index.rem_euclid(12) as u32 + 1);
@@ -415,9 +418,9 @@ pub fn add_interval(instant: i64, (months, days, micros): (i32, i32, i64)) -> Re
         .and_then(|r| r.checked_add(micros));
     // A little later there may be no such time any more.
     if moved.is_none_or(|t| t.unsigned_abs() > i64::MAX as u64 / 2) {
-        clock::see();
+        clock::mark_observed();
     }
-    moved.ok_or_else(over)
+    moved.ok_or_else(overflow)
 }
 
 /// `generate_series(from, to, step)` over instants.
@@ -428,11 +431,11 @@ pub fn series(values: &[Value]) -> Result<Vec<Value>, DbError> {
     let [from, to, step] = values else {
         panic!("a series of instants got {values:?}");
     };
-    let instant = |v: &Value| match v {
+    let timestamp = |v: &Value| match v {
         Value::Timestamp(t) | Value::TimestampTz(t) => Some(*t),
         _ => None,
     };
-    let (Some(mut at), Some(to)) = (instant(from), instant(to)) else {
+    let (Some(mut at), Some(to)) = (timestamp(from), timestamp(to)) else {
         return Ok(Vec::new());
     };
     let Value::Interval {
@@ -491,7 +494,7 @@ pub fn scale_interval(
     (months, days, micros): (i32, i32, i64),
     factor: f64,
 ) -> Result<Value, DbError> {
-    let over = || DbError::postgres("22008", "interval out of range");
+    let overflow = || DbError::postgres("22008", "interval out of range");
     let m = f64::from(months) * factor;
     let d = f64::from(days) * factor;
     if !m.is_finite()
@@ -499,7 +502,7 @@ pub fn scale_interval(
         || !d.is_finite()
         || d.abs() > f64::from(i32::MAX)
     {
-        return Err(over());
+        return Err(overflow());
     }
     let (whole_months, whole_days) = (m.trunc(), d.trunc());
     let month_days = round_micro(m.fract() * 30.0);
@@ -525,12 +528,12 @@ fn round_micro(x: f64) -> f64 {
 ///
 /// # Errors
 /// 22023 for a field that is not known.
-pub fn truncate(field: &str, instant: i64, ty: Type) -> Result<i64, DbError> {
-    let day = instant.div_euclid(DAY);
-    let to = |unit: i64| instant.div_euclid(unit) * unit;
+pub fn truncate(field: &str, timestamp: i64, ty: Type) -> Result<i64, DbError> {
+    let day = timestamp.div_euclid(DAY);
+    let to = |unit: i64| timestamp.div_euclid(unit) * unit;
     let (y, m, _) = civil::from_days(day);
     Ok(match field.to_ascii_lowercase().as_str() {
-        "microseconds" | "microsecond" => instant,
+        "microseconds" | "microsecond" => timestamp,
         "milliseconds" | "millisecond" => to(1_000),
         "second" | "seconds" => to(SECOND),
         "minute" | "minutes" => to(60 * SECOND),

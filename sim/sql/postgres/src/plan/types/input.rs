@@ -39,7 +39,7 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
         }
         Type::Jsonb => {
             let json = json::parse(text).ok_or_else(|| json_error(text))?;
-            if json.has_zero() {
+            if json.contains_nul() {
                 return Err(DbError::postgres(
                     "22P05",
                     "unsupported Unicode escape sequence",
@@ -112,8 +112,8 @@ fn float(text: &str, ty: Type) -> Result<f64, DbError> {
     let lower = trimmed.to_ascii_lowercase();
     let unsigned = lower.strip_prefix(['-', '+']).unwrap_or(&lower);
     let named = matches!(unsigned, "nan" | "inf" | "infinity");
-    let looks = unsigned.starts_with(|c: char| c.is_ascii_digit() || c == '.');
-    if !named && !looks {
+    let looks_numeric = unsigned.starts_with(|c: char| c.is_ascii_digit() || c == '.');
+    if !named && !looks_numeric {
         return Err(invalid(ty, text));
     }
     let value: f64 = lower.parse().map_err(|_| invalid(ty, text))?;

@@ -28,7 +28,7 @@ pub fn parse(text: &str) -> Option<Json> {
         at: 0,
     };
     let value = reader.value()?;
-    reader.blanks();
+    reader.skip_whitespace();
     (reader.at == reader.bytes.len()).then_some(value)
 }
 
@@ -39,7 +39,7 @@ pub fn members(text: &str) -> Option<Vec<(Option<String>, &str)>> {
         bytes: text.as_bytes(),
         at: 0,
     };
-    reader.blanks();
+    reader.skip_whitespace();
     let (open, close) = match reader.bytes.get(reader.at)? {
         b'{' => (b'{', b'}'),
         b'[' => (b'[', b']'),
@@ -51,11 +51,11 @@ pub fn members(text: &str) -> Option<Vec<(Option<String>, &str)>> {
         return Some(members);
     }
     loop {
-        reader.blanks();
+        reader.skip_whitespace();
         let key = if open == b'{' {
             let key = reader.string()?;
             reader.eat(b':')?;
-            reader.blanks();
+            reader.skip_whitespace();
             Some(key)
         } else {
             None
@@ -76,7 +76,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn blanks(&mut self) {
+    fn skip_whitespace(&mut self) {
         while self
             .bytes
             .get(self.at)
@@ -87,7 +87,7 @@ impl Reader<'_> {
     }
 
     fn eat(&mut self, byte: u8) -> Option<()> {
-        self.blanks();
+        self.skip_whitespace();
         (self.bytes.get(self.at) == Some(&byte)).then(|| self.at += 1)
     }
 
@@ -100,7 +100,7 @@ impl Reader<'_> {
     }
 
     fn value(&mut self) -> Option<Json> {
-        self.blanks();
+        self.skip_whitespace();
         match self.bytes.get(self.at)? {
             b'n' => self.word("null", Json::Null),
             b't' => self.word("true", Json::Bool(true)),
@@ -132,7 +132,7 @@ impl Reader<'_> {
         let mut fields: Vec<(String, Json)> = Vec::new();
         if self.eat(b'}').is_none() {
             loop {
-                self.blanks();
+                self.skip_whitespace();
                 let key = self.string()?;
                 self.eat(b':')?;
                 let value = self.value()?;
@@ -241,13 +241,13 @@ impl Reader<'_> {
             }
         }
         let text = std::str::from_utf8(&self.bytes[start..self.at]).ok()?;
-        Some(Json::Number(written_out(text)?))
+        Some(Json::Number(normalize_number(text)?))
     }
 }
 
 /// A number as `numeric` prints it: without an exponent, and zero without a sign. Nothing if it has
 /// more digits than anybody writes.
-fn written_out(text: &str) -> Option<String> {
+fn normalize_number(text: &str) -> Option<String> {
     const EXPONENT_MAX: i32 = 1_000;
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let exponent: i32 = exponent.parse().ok()?;
@@ -321,11 +321,11 @@ impl Json {
         match (empty(self), empty(other)) {
             (true, false) => Ordering::Less,
             (false, true) => Ordering::Greater,
-            _ => self.order_inside(other),
+            _ => self.order_nested(other),
         }
     }
 
-    fn order_inside(&self, other: &Json) -> Ordering {
+    fn order_nested(&self, other: &Json) -> Ordering {
         let rank = |json: &Json| match json {
             Json::Null => 0,
             Json::String(_) => 1,
@@ -340,13 +340,13 @@ impl Json {
             (Json::Bool(a), Json::Bool(b)) => a.cmp(b),
             (Json::Array(a), Json::Array(b)) => a.len().cmp(&b.len()).then_with(|| {
                 let pairs = a.iter().zip(b);
-                let mut orders = pairs.map(|(a, b)| a.order_inside(b));
+                let mut orders = pairs.map(|(a, b)| a.order_nested(b));
                 orders.find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
             }),
             (Json::Object(a), Json::Object(b)) => a.len().cmp(&b.len()).then_with(|| {
                 let pairs = a.iter().zip(b);
                 let mut orders =
-                    pairs.map(|((k, v), (l, w))| k.cmp(l).then_with(|| v.order_inside(w)));
+                    pairs.map(|((k, v), (l, w))| k.cmp(l).then_with(|| v.order_nested(w)));
                 orders.find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
             }),
             _ => rank(self).cmp(&rank(other)),
@@ -354,11 +354,13 @@ impl Json {
     }
 
     /// Whether a string or a key in it has the character 0, which `jsonb` cannot keep.
-    pub fn has_zero(&self) -> bool {
+    pub fn contains_nul(&self) -> bool {
         match self {
             Json::String(s) => s.contains('\0'),
-            Json::Array(items) => items.iter().any(Json::has_zero),
-            Json::Object(fields) => fields.iter().any(|(k, v)| k.contains('\0') || v.has_zero()),
+            Json::Array(items) => items.iter().any(Json::contains_nul),
+            Json::Object(fields) => fields
+                .iter()
+                .any(|(k, v)| k.contains('\0') || v.contains_nul()),
             _ => false,
         }
     }

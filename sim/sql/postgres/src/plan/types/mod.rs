@@ -110,16 +110,16 @@ pub enum Modifier {
 
 /// A type as a column declares it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Declared {
+pub struct DeclaredType {
     /// The type.
     pub ty: Type,
     /// Its modifier, if any.
     pub modifier: Option<Modifier>,
 }
 
-impl From<Type> for Declared {
-    fn from(ty: Type) -> Declared {
-        Declared { ty, modifier: None }
+impl From<Type> for DeclaredType {
+    fn from(ty: Type) -> DeclaredType {
+        DeclaredType { ty, modifier: None }
     }
 }
 

@@ -95,8 +95,8 @@ pub fn divide(a: &Decimal, b: &Decimal) -> Result<Decimal, DbError> {
     if b.is_zero() {
         return Err(division_by_zero());
     }
-    let (weight_a, first_a) = leading(a);
-    let (weight_b, first_b) = leading(b);
+    let (weight_a, first_a) = leading_digit(a);
+    let (weight_b, first_b) = leading_digit(b);
     let mut weight = weight_a - weight_b;
     if first_a <= first_b {
         weight -= 1;
@@ -109,7 +109,7 @@ pub fn divide(a: &Decimal, b: &Decimal) -> Result<Decimal, DbError> {
 }
 
 /// The weight (position of the leading digit in base 10000) and that digit's value.
-fn leading(value: &Decimal) -> (i32, u32) {
+fn leading_digit(value: &Decimal) -> (i32, u32) {
     let mantissa = value.mantissa().unsigned_abs();
     if mantissa == 0 {
         return (0, 0);

@@ -34,16 +34,16 @@ pub fn text(value: &Value, ty: Type) -> String {
     }
 }
 
-fn timestamp(instant: i64, ty: Type) -> String {
-    match instant {
+fn timestamp(micros: i64, ty: Type) -> String {
+    match micros {
         INFINITY => "infinity".to_owned(),
         i64::MIN => "-infinity".to_owned(),
         _ => {
-            clock::see();
+            clock::mark_observed();
             let mut out = format!(
                 "{} {}",
-                civil::date(instant.div_euclid(DAY)),
-                civil::time(instant.rem_euclid(DAY))
+                civil::date(micros.div_euclid(DAY)),
+                civil::time(micros.rem_euclid(DAY))
             );
             if ty != Type::Timestamp {
                 out.push_str("+00");

@@ -29,7 +29,7 @@ struct Span {
     lower: Option<i64>,
     upper: Option<i64>,
     /// Whether the bounds belong to it.
-    includes: (bool, bool),
+    inclusive: (bool, bool),
 }
 
 impl Span {
@@ -39,7 +39,7 @@ impl Span {
         let Span {
             mut lower,
             mut upper,
-            mut includes,
+            inclusive: mut includes,
         } = self;
         includes = (includes.0 && lower.is_some(), includes.1 && upper.is_some());
         if matches!(element, Type::Int4 | Type::Int8 | Type::Date) {
@@ -58,17 +58,17 @@ impl Span {
         Some(Span {
             lower,
             upper,
-            includes,
+            inclusive: includes,
         })
     }
 
-    fn has(self, at: i64) -> bool {
+    fn contains(self, at: i64) -> bool {
         let after = self
             .lower
-            .is_none_or(|from| from < at || (from == at && self.includes.0));
+            .is_none_or(|from| from < at || (from == at && self.inclusive.0));
         let before = self
             .upper
-            .is_none_or(|to| at < to || (at == to && self.includes.1));
+            .is_none_or(|to| at < to || (at == to && self.inclusive.1));
         after && before
     }
 
@@ -76,22 +76,22 @@ impl Span {
     fn is_before(self, other: Span) -> bool {
         match (self.upper, other.lower) {
             (Some(end), Some(begin)) => {
-                end < begin || (end == begin && !(self.includes.1 && other.includes.0))
+                end < begin || (end == begin && !(self.inclusive.1 && other.inclusive.0))
             }
             _ => false,
         }
     }
 
-    fn has_all(self, other: Span) -> bool {
+    fn contains_span(self, other: Span) -> bool {
         let begins = match (self.lower, other.lower) {
             (None, _) => true,
             (Some(_), None) => false,
-            (Some(a), Some(b)) => a < b || (a == b && (self.includes.0 || !other.includes.0)),
+            (Some(a), Some(b)) => a < b || (a == b && (self.inclusive.0 || !other.inclusive.0)),
         };
         let ends = match (self.upper, other.upper) {
             (None, _) => true,
             (Some(_), None) => false,
-            (Some(a), Some(b)) => b < a || (a == b && (self.includes.1 || !other.includes.1)),
+            (Some(a), Some(b)) => b < a || (a == b && (self.inclusive.1 || !other.inclusive.1)),
         };
         begins && ends
     }
@@ -130,8 +130,8 @@ fn text(range: Range, element: Type) -> String {
         }
     };
     let (open, close) = (
-        if span.includes.0 { '[' } else { '(' },
-        if span.includes.1 { ']' } else { ')' },
+        if span.inclusive.0 { '[' } else { '(' },
+        if span.inclusive.1 { ']' } else { ')' },
     );
     format!("{open}{},{}{close}", bound(span.lower), bound(span.upper))
 }
@@ -158,7 +158,7 @@ pub fn make(lower: &Value, upper: &Value, bounds: &str, element: Type) -> Result
     let span = Span {
         lower,
         upper,
-        includes,
+        inclusive: includes,
     };
     Ok(text(span.canonical(element), element))
 }
@@ -202,7 +202,7 @@ fn read(text: &str, element: Type) -> Range {
     Some(Span {
         lower: bound(lower),
         upper: bound(upper),
-        includes: (text.starts_with('['), text.ends_with(']')),
+        inclusive: (text.starts_with('['), text.ends_with(']')),
     })
 }
 
@@ -219,14 +219,14 @@ pub fn contains(a: &str, b: &str, element: Type) -> bool {
     match (read(a, element), read(b, element)) {
         (_, None) => true,
         (None, _) => false,
-        (Some(a), Some(b)) => a.has_all(b),
+        (Some(a), Some(b)) => a.contains_span(b),
     }
 }
 
 /// `@>` of a range and a value.
 pub fn contains_value(range: &str, value: &Value, element: Type) -> bool {
     match (read(range, element), number(value)) {
-        (Some(range), Some(at)) => range.has(at),
+        (Some(range), Some(at)) => range.contains(at),
         _ => false,
     }
 }
@@ -246,7 +246,7 @@ mod tests {
 
     /// Answers of PostgreSQL 15.
     #[test]
-    fn ranges_have_one_form_and_bounds_that_belong_to_them_or_not() {
+    fn ranges_are_canonicalized_and_respect_inclusivity() {
         for (source, element, shown) in [
             ("[1,5]", Type::Int4, "[1,6)"),
             ("(,5]", Type::Int4, "(,6)"),
